@@ -89,6 +89,10 @@ lint: ## Check the formatting and run clippy (and cargo-deny where installed)
 		advisories=; ls -d "$${CARGO_HOME:-$$HOME/.cargo}"/advisory-dbs/* &>/dev/null && advisories=advisories; \
 		set -x; $(CARGO) deny --offline check bans licenses sources $$advisories; fi
 
+.PHONY: proto
+proto: ## Generate the code in proto/generated, after a change of a .proto file
+	$(CARGO) run --quiet $(LOCKED) -p skein-proto-generator
+
 .PHONY: fmt
 fmt: ## Format the code
 	$(CARGO) fmt --all

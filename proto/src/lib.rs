@@ -10,23 +10,23 @@ mod protocols;
 /// Generated from `proto/skein/v1`.
 #[allow(clippy::all, clippy::pedantic, clippy::large_futures)]
 pub mod v1 {
-    tonic::include_proto!("skein.v1");
+    include!("../generated/skein.v1.rs");
 }
 
 /// Generated from `proto/external`: protocols of other projects.
 #[allow(clippy::all, clippy::pedantic, clippy::large_futures)]
 pub mod externalgrpc {
-    tonic::include_proto!("clusterautoscaler.cloudprovider.v1.externalgrpc");
+    include!("../generated/clusterautoscaler.cloudprovider.v1.externalgrpc.rs");
 }
 
 pub use convert::InvalidMessage;
 pub use protocols::{AGENT_PROTOCOL, ProtocolRange};
 
 /// All messages and services of `skein.v1` and their imports, for gRPC reflection.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skein.bin"));
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/skein.bin");
 /// The path of each call, such as `/skein.v1.NodeService/GetNode`, with the number of the [`v1::Access`] that it declares, and
 /// whether it answers with a stream. Sorted.
-const CALLS: &[(&str, i32, bool)] = include!(concat!(env!("OUT_DIR"), "/access.rs"));
+const CALLS: &[(&str, i32, bool)] = include!("../generated/access.rs");
 
 /// Returns the access that a call needs; `None` if the API has no such call.
 #[must_use]

@@ -15,7 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders and files to skip. In a worktree, `.git` is a file.
-const SKIPPED: &[&str] = &["target", ".git", ".demo", "vendor"];
+const SKIPPED: &[&str] = &["target", ".git", ".demo", "vendor", "generated"];
 /// Longer files are reported as a warning, and files above [`LONGEST_FILE_LINES`] as an error. Tests at the end do not
 /// count.
 const LONG_FILE_LINES: usize = 400;
