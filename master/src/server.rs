@@ -10,6 +10,7 @@ mod health;
 pub mod joining;
 mod locked;
 mod ports;
+mod routes;
 mod status_codes;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -31,13 +32,14 @@ use skein_security::cluster_key::ClusterKeyError;
 use skein_shell::{scrape, settings::EXIT_USAGE};
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{codec::CompressionEncoding, server::NamedService, service::Routes};
+use tonic::{codec::CompressionEncoding, server::NamedService};
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use self::{
     audit::Audit,
     joining::{Join, JoinError, KeySource},
     ports::{Serving, drain},
+    routes::Routes,
 };
 
 use crate::{
@@ -420,11 +422,11 @@ fn api_routes(
     health: HealthServer<impl Health>,
 ) -> Result<Routes, StartError> {
     let bytes = limits.request_bytes;
-    let mut routes = Routes::builder();
+    let mut routes = Routes::default();
     macro_rules! serve {
         ($($server:ident up to $bytes:expr;)*) => {$(
             let server = $server::from_arc(api.clone()).accept_compressed(CompressionEncoding::Gzip);
-            routes.add_service(server.max_decoding_message_size($bytes));
+            routes = routes.with(server.max_decoding_message_size($bytes));
         )*};
     }
     serve! {
@@ -451,12 +453,11 @@ fn api_routes(
     let agents = AgentServiceServer::from_arc(api.clone())
         .max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES)
         .max_encoding_message_size(skein_proto::MAX_MESSAGE_BYTES);
-    routes
-        .add_service(agents)
-        .add_service(health.accept_compressed(CompressionEncoding::Gzip))
-        .add_service(reflection().build_v1()?.accept_compressed(CompressionEncoding::Gzip))
-        .add_service(reflection().build_v1alpha()?.accept_compressed(CompressionEncoding::Gzip));
-    Ok(routes.routes())
+    Ok(routes
+        .with(agents)
+        .with(health.accept_compressed(CompressionEncoding::Gzip))
+        .with(reflection().build_v1()?.accept_compressed(CompressionEncoding::Gzip))
+        .with(reflection().build_v1alpha()?.accept_compressed(CompressionEncoding::Gzip)))
 }
 
 /// The services that reflection lists: those of the API port. The cluster port's service is described, but not listed.

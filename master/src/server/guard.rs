@@ -6,7 +6,6 @@
 //! Deliberately not here: which objects a command may change (`skein_master_state::authorization`).
 
 use std::{
-    convert::Infallible,
     path::PathBuf,
     pin::Pin,
     sync::Arc,
@@ -27,13 +26,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{
     Status,
     body::Body,
-    codegen::{
-        Service,
-        http::{HeaderMap, Request, Response},
-    },
+    codegen::http::{HeaderMap, Request, Response},
 };
 
-use super::{audit::Audit, joining};
+use super::{audit::Audit, joining, routes::Handler};
 use crate::{
     current_call::{self, Call},
     grpc::proxy,
@@ -63,14 +59,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 const NEWS_WITHIN: Duration = Duration::from_millis(500);
 
 /// Passes on only calls that are allowed.
-#[derive(Debug, Clone)]
-pub struct Guard<S> {
-    inner: S,
-    checks: Arc<Checks>,
-}
-
 #[derive(Debug)]
-struct Checks {
+pub(super) struct Guard {
     store: Store,
     security: Security,
     access: watch::Receiver<Arc<AccessState>>,
@@ -83,19 +73,6 @@ struct Checks {
 enum Credentials {
     Token(Digest),
     Key(Digest),
-}
-
-impl<S> Guard<S> {
-    pub fn new(
-        inner: S,
-        store: Store,
-        security: Security,
-        access: watch::Receiver<Arc<AccessState>>,
-        audit: Audit,
-    ) -> Self {
-        let lookups = Semaphore::new(LOOKUPS);
-        Self { inner, checks: Arc::new(Checks { store, security, access, audit, lookups }) }
-    }
 }
 
 /// Follows what the cluster stores about access, until `stop`. Other changes of the state do not wake the receivers.
@@ -154,49 +131,45 @@ pub async fn end_plain_text(
     }
 }
 
-impl<S> Service<Request<Body>> for Guard<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
+impl Guard {
+    pub(super) fn new(
+        store: Store,
+        security: Security,
+        access: watch::Receiver<Arc<AccessState>>,
+        audit: Audit,
+    ) -> Self {
+        Self { store, security, access, audit, lookups: Semaphore::new(LOOKUPS) }
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        // The present service is ready, its clone may not be.
-        let next = self.inner.clone();
-        let mut inner = std::mem::replace(&mut self.inner, next);
-        let checks = self.checks.clone();
-        Box::pin(async move {
-            let path = request.uri().path().to_owned();
-            let peer = request.extensions().get::<Peer>().cloned();
-            let admitted = checks.admit(&path, peer.as_ref(), request.headers()).await;
-            let (caller, credentials) = match admitted {
-                Ok(admitted) => admitted,
-                Err(error) => {
-                    checks.audit.refused(&path, peer.as_ref(), &error);
-                    return Ok(Status::from(CallError::from(error)).into_http());
-                }
-            };
-            let call = Call::new(caller);
-            let Ok(response) = current_call::answer(call.clone(), inner.call(request)).await;
-            checks.audit.answered(&path, peer.as_ref(), &call, response.headers());
-            Ok(match credentials {
-                Some(credentials) if skein_proto::is_stream(&path) => {
-                    checks.until_revoked(credentials, call.caller.clone(), response)
-                }
-                _ => response,
-            })
+    pub(super) fn before(self, services: Handler) -> Handler {
+        let guard = Arc::new(self);
+        Handler::new(move |request| {
+            let (guard, services) = (guard.clone(), services.clone());
+            Box::pin(async move { Ok(guard.pass(request, &services).await) })
         })
     }
-}
 
-impl Checks {
+    async fn pass(&self, request: Request<Body>, services: &Handler) -> Response<Body> {
+        let path = request.uri().path().to_owned();
+        let peer = request.extensions().get::<Peer>().cloned();
+        let (caller, credentials) = match self.admit(&path, peer.as_ref(), request.headers()).await {
+            Ok(admitted) => admitted,
+            Err(error) => {
+                self.audit.refused(&path, peer.as_ref(), &error);
+                return Status::from(CallError::from(error)).into_http();
+            }
+        };
+        let call = Call::new(caller);
+        let Ok(response) = current_call::answer(call.clone(), services.answer(request)).await;
+        self.audit.answered(&path, peer.as_ref(), &call, response.headers());
+        match credentials {
+            Some(credentials) if skein_proto::is_stream(&path) => {
+                self.until_revoked(credentials, call.caller.clone(), response)
+            }
+            _ => response,
+        }
+    }
+
     /// Finds out who calls, and decides whether the caller may make this call.
     async fn admit(
         &self,

@@ -4,13 +4,8 @@
 //! from a thief who has its disk, so they never give it their key.
 //! Deliberately not here: the files that are locked (`security/key_files.rs`).
 
-use std::{
-    convert::Infallible,
-    fs,
-    task::{Context, Poll},
-};
+use std::fs;
 
-use futures_util::future::{Either, Ready, ready};
 use skein_proto::v1::{
     self,
     cluster_key_service_server::{ClusterKeyService, ClusterKeyServiceServer},
@@ -22,16 +17,12 @@ use skein_security::{
 use skein_shell::systemd;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::{
-    Request, Response, Status,
-    body::Body,
-    codegen::{Service, http},
-    service::Routes,
-};
+use tonic::{Request, Response, Status};
 
 use super::{
     MasterConfig, StartError,
     ports::{API_FRAME_BYTES, drain, own_socket, serve},
+    routes::{Handler, Routes, refuse},
 };
 use crate::{
     listener,
@@ -49,8 +40,13 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
     let (found, mut unlock) = watch::channel(None);
     let stop = CancellationToken::new();
     let incoming = listener::accept_local(own_socket(socket)?, stop.clone());
-    let routes = Routes::new(ClusterKeyServiceServer::new(Locked { key: locked, found })).prepare();
-    let served = serve(incoming, OnlyUnlock(routes), API_FRAME_BYTES, stop.clone());
+    let keys =
+        Routes::default().with(ClusterKeyServiceServer::new(Locked { key: locked, found })).into_handler();
+    let only_unlock = Handler::new(move |request| match request.uri().path() {
+        UNLOCK => keys.answer(request),
+        _ => refuse(CallError::MasterLocked.into()),
+    });
+    let served = serve(incoming, only_unlock, API_FRAME_BYTES, stop.clone());
     tracing::warn!(
         name = config.name,
         "this master is locked and waits for its unlock key. Run on this machine, as root: skein cluster unlock"
@@ -102,29 +98,5 @@ impl ClusterKeyService for Locked {
         _request: Request<v1::LockMastersRequest>,
     ) -> Result<Response<v1::LockMastersResponse>, Status> {
         Err(CallError::MasterLocked.into())
-    }
-}
-
-/// Tells the callers of all other services why there is no answer.
-#[derive(Clone)]
-struct OnlyUnlock<S>(S);
-
-impl<S> Service<http::Request<Body>> for OnlyUnlock<S>
-where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
-{
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Either<S::Future, Ready<Result<http::Response<Body>, Infallible>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.uri().path() == UNLOCK {
-            return Either::Left(self.0.call(request));
-        }
-        Either::Right(ready(Ok(Status::from(CallError::MasterLocked).into_http())))
     }
 }

@@ -3,9 +3,7 @@
 //! Invariant: every call of the API passes the guard, on whichever of the three it arrives.
 //! Deliberately not here: which services there are (`server.rs`), handshakes (`listener.rs`).
 
-use std::{
-    convert::Infallible, fs, io, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration,
-};
+use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
 
 use skein_master_state::access::AccessState;
 use tokio::{
@@ -15,21 +13,14 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{
-    body::Body,
-    codegen::{
-        Service,
-        http::{Request, Response},
-    },
-    service::Routes,
-    transport::Server,
-};
+use tonic::transport::Server;
 
 use super::{
     StartError,
     audit::Audit,
     guard::{self, Guard},
-    status_codes::Answers,
+    routes::{Handler, Routes},
+    status_codes,
 };
 use crate::{
     listener::{self, Incoming, Port},
@@ -89,9 +80,10 @@ impl Serving {
         Access(access)
     }
 
-    fn guarded(&self, access: &Access, routes: Routes) -> Guard<Answers<Routes>> {
+    fn guarded(&self, access: &Access, routes: Routes) -> Handler {
         let (store, security) = (self.store.clone(), self.security.clone());
-        Guard::new(Answers(routes.prepare()), store, security, access.0.clone(), self.audit.clone())
+        let guard = Guard::new(store, security, access.0.clone(), self.audit.clone());
+        guard.before(status_codes::corrected(routes.into_handler()))
     }
 
     /// Serves agents, users and programs.
@@ -125,10 +117,10 @@ impl Serving {
         let incoming = listener::accept(listener, Port::Cluster, self.security.clone(), stop.clone());
         let raft = RaftServer::service(self.store.clone());
         if !self.security.has_key() {
-            return serve(incoming, Routes::new(raft).prepare(), CLUSTER_FRAME_BYTES, stop);
+            return serve(incoming, Routes::default().with(raft).into_handler(), CLUSTER_FRAME_BYTES, stop);
         }
         // Masters forward calls of their users over this port, where they can say for whom.
-        let routes = self.routes.clone().add_service(raft);
+        let routes = self.routes.clone().with(raft);
         serve(incoming, self.guarded(access, routes), CLUSTER_FRAME_BYTES, stop)
     }
 }
@@ -151,16 +143,12 @@ pub(super) fn own_socket(path: &Path) -> Result<UnixListener, StartError> {
     open().map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
-pub(super) fn serve<S>(
+pub(super) fn serve(
     incoming: Incoming,
-    service: S,
+    service: Handler,
     frame_bytes: u32,
     stop: CancellationToken,
-) -> JoinHandle<()>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
+) -> JoinHandle<()> {
     let server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))

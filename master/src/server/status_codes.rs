@@ -3,23 +3,16 @@
 //! Invariant: clients get the codes that gRPC defines for these cases, DEADLINE_EXCEEDED and RESOURCE_EXHAUSTED. tonic
 //! answers CANCELLED and OUT_OF_RANGE, which retry policies treat differently.
 
-use std::{
-    future::poll_fn,
-    pin::{Pin, pin},
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
 use tonic::{
     Status,
     body::Body,
-    codegen::{
-        Service,
-        http::{HeaderMap, Request, Response},
-    },
+    codegen::http::{HeaderMap, Response},
 };
 
+use super::routes::Handler;
 use crate::status::too_large;
 
 const TIMEOUT: &str = "grpc-timeout";
@@ -27,26 +20,11 @@ const STATUS: &str = "grpc-status";
 /// OUT_OF_RANGE and RESOURCE_EXHAUSTED.
 const CODES_OF_SIZE: [&str; 2] = ["11", "8"];
 
-/// A service whose answers have the right codes.
-#[derive(Debug, Clone)]
-pub struct Answers<S>(pub S);
-
-impl<S> Service<Request<Body>> for Answers<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>>,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, S::Error>> + Send>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+/// Gives the answers of `services` the right codes.
+pub(super) fn corrected(services: Handler) -> Handler {
+    Handler::new(move |request| {
         let deadline = timeout(request.headers()).map(|timeout| Instant::now() + timeout);
-        let answer = self.0.call(request);
+        let answer = services.answer(request);
         Box::pin(async move {
             let answer = match deadline {
                 Some(deadline) => before(deadline, answer).await,
@@ -57,7 +35,7 @@ where
                 None => Ok(Status::deadline_exceeded("the deadline of the call has passed").into_http()),
             }
         })
-    }
+    })
 }
 
 /// Parses the caller's timeout: up to eight digits and a unit.

@@ -111,7 +111,8 @@ mod tests {
             }
         }
         let before = sources::checksum(copy).unwrap();
-        let open = r#"syntax = "proto3"; package skein.v1; message M {} service S { rpc Open(M) returns (M); }"#;
+        let open =
+            r#"syntax = "proto3"; package skein.v1; message M {} service S { rpc Open(M) returns (M); }"#;
         fs::write(copy.join("skein/v1/open.proto"), open).unwrap();
         assert_ne!(sources::checksum(copy).unwrap(), before);
         let error = generate(copy, copy).unwrap_err().to_string();
