@@ -7,6 +7,7 @@
 
 pub mod bucket;
 mod folder;
+pub mod restore;
 mod restore_test;
 mod stored;
 mod target;

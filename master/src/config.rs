@@ -22,8 +22,8 @@ use skein_shell::{
 };
 
 use crate::{
+    backup::restore::RestoreOptions,
     backup::{BackupPlan, BackupTarget, DEFAULT_SCHEDULE, bucket::BucketSettings},
-    raft::restore::RestoreOptions,
     security::{KEY_FILE, TLS_ONLY_FILE},
     server::{
         MasterConfig,

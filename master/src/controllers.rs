@@ -12,7 +12,5 @@ pub mod liveness;
 pub mod observer;
 pub mod planner;
 pub mod pools;
-pub mod recorder;
 pub mod sources;
 pub mod upgrade;
-pub mod volume_backups;

@@ -17,10 +17,12 @@ pub mod config;
 pub mod decode;
 mod etag;
 pub mod event;
+pub mod exec;
 mod explain;
 pub mod field_mask;
 pub mod instance;
 mod join;
+pub mod logs;
 mod metrics;
 pub mod node;
 pub mod page;
@@ -44,7 +46,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
 use crate::security::Security;
-use crate::{backup::Backups, exec::ExecCalls, leadership::LeaderHandle, logs::LogCalls, store::Store};
+use crate::{backup::Backups, leadership::LeaderHandle, store::Store};
+use exec::ExecCalls;
+use logs::LogCalls;
 use proxy::Proxy;
 use watch::Watches;
 

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     backup::Backups,
     clock,
+    cluster_metrics::{ClusterMetrics, recorder},
     controllers::{
         alerts::{self, LeaderAlerts},
         autoscaler::{self, LeaderAutoscaling},
@@ -26,20 +27,18 @@ use crate::{
         observer::Observer,
         planner::Planner,
         pools::{LeaderPools, Pools},
-        recorder, sources, upgrade, volume_backups,
+        sources, upgrade,
     },
-    exec::ExecStreams,
+    grpc::{exec::ExecStreams, logs::LogStreams},
     join_tokens::JoinTokens,
-    logs::LogStreams,
     measurements::Measurements,
     notify::Notifier,
     security::Security,
-    series::ClusterMetrics,
     sessions::{Dispatch, Receivers, SessionContext, dispatcher::Dispatcher},
     shared::Shared,
     store::{MemberNode, MembershipError, Store},
     term_tasks::TermTasks,
-    volumes::{LeaderVolumes, VolumeStreams},
+    volumes::{self, LeaderVolumes, VolumeStreams},
 };
 
 /// Delay before an operation that needs a quorum is retried.
@@ -345,7 +344,7 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
     let planner = Planner::new(store.clone(), measurements.clone());
     tasks.spawn_vital("planner", |stop| planner.run(stop));
     let (volumes, volume_tasks) = (services.volumes.clone(), tasks.clone());
-    tasks.spawn_vital("volume backups", |_| volume_backups::run(store.clone(), volumes, volume_tasks));
+    tasks.spawn_vital("volume backups", |_| volumes::schedule::run(store.clone(), volumes, volume_tasks));
 }
 
 /// Records that a new cluster with a cluster key has never spoken plain text.

@@ -6,8 +6,9 @@ use std::{error::Error, path::Path, process::ExitCode};
 
 use mimalloc::MiMalloc;
 use skein_master::{
+    backup::restore,
     config::{Config, Task},
-    raft::{recover, restore},
+    raft::recover,
     server::{Master, StartError, joining},
 };
 use skein_shell::{

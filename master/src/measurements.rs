@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skein_common::NodeId;
 
-use crate::{load::LoadStore, series::MetricHistory, usage::UsageStore};
+use crate::{cluster_metrics::MetricHistory, load::LoadStore, usage::UsageStore};
 
 /// What the leader knows from measurements. All clones share it.
 #[derive(Debug, Clone, Default)]

@@ -28,8 +28,6 @@ pub mod log_store;
 pub mod network;
 pub mod new_formation;
 pub mod recover;
-pub mod restore;
-pub mod server;
 pub mod snapshot;
 pub mod state_machine;
 pub mod version;
@@ -281,7 +279,7 @@ impl Timing {
             // A leader that can send but not receive would keep its followers for ever. Once it has lost its quorum it
             // is silent for this long, so that they elect another leader (fault 7).
             quorum_loss_probe_interval: Some(self.election_max_ms + self.heartbeat_ms),
-            // A member that returns with less than it acknowledged stops itself as soon as it learns of it (server.rs).
+            // A member that returns with less than it acknowledged stops itself as soon as it learns of it (`RaftServer`).
             // Without this setting openraft's leader would panic meanwhile.
             allow_log_reversion: Some(true),
             // Our state machine is volatile. A restarted leader that continued without an election would answer

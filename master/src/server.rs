@@ -44,13 +44,13 @@ use self::{
 
 use crate::{
     backup::{BackupPlan, Backups},
+    cluster_metrics,
     controllers::autoscaler::DEFAULT_PERIOD,
     grpc::{Api, watch::Watches},
     leadership::{self, LeaderHandle, RoleKeeper},
     notify::{Notifier, leaderless},
     raft::identity::IdentityError,
     security::{KeyFiles, KeyRing, Security},
-    series,
     store::{FatalHandler, MasterVersion, MemberNode, OpenError, Store, StoreOptions, Timing, UPGRADE_DELAY},
 };
 
@@ -498,7 +498,7 @@ fn reflection<'b>() -> tonic_reflection::server::Builder<'b> {
 }
 
 async fn serve_metrics(address: SocketAddr, store: Store, leader: LeaderHandle, stop: CancellationToken) {
-    scrape::serve(address, Arc::new(move || series::exposition(&store, &leader)), stop).await;
+    scrape::serve(address, Arc::new(move || cluster_metrics::exposition(&store, &leader)), stop).await;
 }
 
 async fn run_until(task: impl Future<Output = ()>, stop: CancellationToken) {

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, PreconditionViolation, StatusExt as _};
 
 use crate::{
-    exec::ExecError,
+    grpc::exec::ExecError,
     security::KeyChangeError,
     store::{Compacted, MembershipError, ProposeError, ReadError},
     volumes::VolumeError,

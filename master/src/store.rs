@@ -43,6 +43,7 @@ mod formation;
 mod leadership;
 mod membership;
 mod propose;
+mod raft_server;
 mod read;
 mod status;
 mod upgrade;
@@ -56,6 +57,7 @@ pub(crate) use membership::Change;
 pub use membership::MembershipError;
 pub use propose::ProposeError;
 pub(crate) use propose::{Attempt, LEADER_PATIENCE};
+pub use raft_server::RaftServer;
 pub use read::ReadError;
 pub use status::{ClusterStatus, Member, Role};
 pub use upgrade::{MemberVersion, Obstacle};
@@ -254,7 +256,7 @@ fn follow_leadership(
 
 impl Store {
     /// Opens this master's data and joins its cluster. The cluster port must be served (see
-    /// [`crate::raft::server::RaftServer`]), so that the others can reach this master.
+    /// [`RaftServer`]), so that the others can reach this master.
     pub async fn open(options: StoreOptions) -> Result<Self, OpenError> {
         let config = raft_config(&options)?;
         let Opened { log, closed, identity, snapshots, machine, published } = open_aside(&options).await?;

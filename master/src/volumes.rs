@@ -3,8 +3,7 @@
 //!
 //! Invariant: at most one backup or restore of a replica runs at a time. Old backups are deleted only while nothing else
 //! uses the repository. What a leader leaves behind follows from the state, so the next one continues it.
-//! Deliberately not here: when a backup is due (`controllers/volume_backups`), and the repository itself, which only the
-//! agents read and write.
+//! Deliberately not here: the repository itself, which only the agents read and write.
 
 mod agent_task;
 mod backup;
@@ -12,6 +11,7 @@ mod copy;
 mod node_loss;
 mod repository;
 mod restore;
+pub mod schedule;
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

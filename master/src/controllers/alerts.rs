@@ -31,8 +31,8 @@ use tokio::{
 };
 
 use crate::{
+    cluster_metrics::MetricHistory,
     notify::{self, Notifier, NotifyError},
-    series::MetricHistory,
     store::{MAX_COMMAND_BYTES, Store},
     term_tasks::TermTasks,
 };

@@ -10,13 +10,16 @@ use skein_proto::v1::{
 use tonic::{Request, Response, Streaming};
 
 use super::{
-    Answer, Api, decode, explain,
+    Answer, Api, decode,
+    exec::ExecStream,
+    explain,
+    logs::LogStream,
     page::PageRequest,
     proxy::Answerer,
     read, view,
     watch::{Snapshot, Topic, change_type},
 };
-use crate::{exec::ExecStream, logs::LogStream, outbox::Delivery, status::CallError, store::ChangeBatch};
+use crate::{outbox::Delivery, status::CallError, store::ChangeBatch};
 
 #[tonic::async_trait]
 impl InstanceService for Api {

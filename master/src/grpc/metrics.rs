@@ -18,7 +18,7 @@ use tonic::{Request, Response};
 
 use super::{Answer, Api, aside, proxy::Answerer};
 use crate::{
-    series::{LONGEST_RANGE, MetricHistory},
+    cluster_metrics::{LONGEST_RANGE, MetricHistory},
     status::CallError,
 };
 

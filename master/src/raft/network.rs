@@ -4,7 +4,7 @@
 //! *inside* the request stream, so the first request is taken before anything is sent, and every transport error is
 //! reported as `Unreachable`, which triggers the backoff. All answers of peers are validated, and none of them can
 //! cause a panic.
-//! Deliberately not here: the answering side (`server.rs`), connections (`peers.rs`).
+//! Deliberately not here: the answering side (`store/raft_server.rs`), connections (`peers.rs`).
 
 use std::{
     future::Future,

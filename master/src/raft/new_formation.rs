@@ -3,7 +3,7 @@
 //! Invariant: the old data is never changed, only renamed, and only after the new data is complete and on disk. Terms and
 //! revisions continue far above all old ones. Agents therefore refuse the old masters, and an old etag or watch position
 //! never matches.
-//! Deliberately not here: where the state comes from (`recover.rs`, `restore.rs`), and the other masters. They are added
+//! Deliberately not here: where the state comes from (`recover.rs`, `backup/restore.rs`), and the other masters. They are added
 //! again, without data.
 
 use std::{
@@ -52,7 +52,7 @@ pub enum ReplaceError {
 }
 
 /// The only master of a new formation.
-pub(super) struct LoneMaster<'a> {
+pub(crate) struct LoneMaster<'a> {
     pub identity: &'a Identity,
     pub me: &'a MemberNode,
     /// The highest known term and index of the old formation.
@@ -66,7 +66,7 @@ pub(super) struct LoneMaster<'a> {
 impl LoneMaster<'_> {
     /// Replaces the content of `folder`, and returns where the old data is; `None` if there was none. `add` writes further
     /// files into the new folder.
-    pub(super) async fn replace(
+    pub(crate) async fn replace(
         self,
         folder: &Path,
         purpose: &str,
@@ -127,7 +127,7 @@ impl LoneMaster<'_> {
 }
 
 /// Tells how the other masters are added again.
-pub(super) fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
+pub(crate) fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
     if !others.is_empty() {
         writeln!(f, "next, for each other master: start it with an empty data folder and without")?;
         writeln!(
@@ -147,7 +147,7 @@ pub(super) fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> f
 }
 
 /// Errors are returned to the caller, too, which is enough here.
-pub(super) fn returned() -> FatalHandler {
+pub(crate) fn returned() -> FatalHandler {
     FatalHandler::new(|_| {})
 }
 

@@ -117,7 +117,7 @@ pub async fn recover(data_dir: &Path) -> Result<Recovered, RecoverError> {
 
 /// Copies everything that the new folder does not have, such as the cluster key, the audit log and folders of the user.
 /// Returns the first error after it has copied what it can.
-pub(super) fn copy_other_files(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn copy_other_files(from: &Path, to: &Path) -> io::Result<()> {
     let mut outcome = Ok(());
     for entry in fs::read_dir(from)? {
         let entry = entry?;

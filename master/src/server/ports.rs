@@ -24,9 +24,8 @@ use super::{
 };
 use crate::{
     listener::{self, Incoming, Port},
-    raft::server::RaftServer,
     security::Security,
-    store::Store,
+    store::{RaftServer, Store},
 };
 
 /// A peer that answers no pings for the sum of these two is disconnected.

@@ -103,7 +103,7 @@ impl LeaderVolumes {
                 let reason = shortened(&error.to_string());
                 let is_elsewhere = replica.node(&self.store.snapshot()) != Some(*node);
                 let unchanged = is_elsewhere || (!is_repeated && keeps_volumes(&error));
-                // If this fails, the restore begins again (`controllers/volume_backups`).
+                // If this fails, the restore begins again (`schedule.rs`).
                 let _unrecorded =
                     self.record(replica, VolumeChange::RestoreFailed { reason, unchanged }).await;
                 Err(error)

@@ -11,11 +11,9 @@ use skein_cli::terminal::Terminal;
 use skein_common::Revision;
 use skein_master::{
     backup::BackupPlan,
+    backup::restore::{RestoreError, restore},
     config::Task,
-    raft::{
-        recover::recover,
-        restore::{RestoreError, restore},
-    },
+    raft::recover::recover,
     server::{Master, MasterConfig, MasterHandle, joining::KeySource},
     store::FatalHandler,
 };

@@ -17,12 +17,12 @@ use s3s::{
 use s3s_fs::FileSystem;
 use skein_common::{ClusterId, Timestamp};
 use skein_master::{
+    backup::restore::restore,
     backup::{
         BackupPlan, Backups,
         bucket::{BucketFolder, BucketSettings},
     },
     config::Task,
-    raft::restore::restore,
     security::Security,
 };
 use skein_master_backup::{Header, file};

@@ -11,8 +11,8 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use skein_common::{NodeId, Resources, Revision, Timestamp, node::NodeDescription};
 use skein_master::{
-    raft::{identity::Formation, server::RaftServer},
-    store::{FatalHandler, MemberNode, Role, Store, StoreOptions, Timing},
+    raft::identity::Formation,
+    store::{FatalHandler, MemberNode, RaftServer, Role, Store, StoreOptions, Timing},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,

@@ -18,7 +18,7 @@ use skein_agent::agent::AgentConfig;
 use skein_common::{Resources, node::Platform};
 use skein_master::{
     backup::bucket::BucketSettings,
-    raft::restore::{RestoreOptions, restore},
+    backup::restore::{RestoreOptions, restore},
     server::{Master, MasterConfig, MasterHandle},
     store::FatalHandler,
 };

@@ -1,7 +1,7 @@
 //! Makes a cluster of one master out of a backup, when no master has its data any more.
 //!
 //! Invariant: the backup is read completely before anything is written.
-//! Deliberately not here: the new data (`new_formation.rs`), and how a backup is made (`backup.rs`).
+//! Deliberately not here: the new data (`raft/new_formation.rs`), and how a backup is made (`backup.rs`).
 
 use std::{
     error::Error,
@@ -17,7 +17,7 @@ use skein_master_backup::{BackupError, Header, Master, file};
 use skein_master_state::{ClusterState, CommandKind, command::RecoveryCommand, invariant};
 use skein_security::{ClusterKey, TokenText, cluster_key::ClusterKeyError};
 
-use super::{
+use crate::raft::{
     MemberNode,
     identity::{Identity, IdentityError},
     log_store::{self, OpenLogError},

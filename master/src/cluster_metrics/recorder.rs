@@ -9,7 +9,7 @@ use skein_master_metrics::series::RECORD_EVERY;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::series::ClusterMetrics;
+use super::ClusterMetrics;
 
 /// Delay of the first recording after the start of leadership. Agents usually find the new leader within this time.
 const FIRST_AFTER: Duration = Duration::from_secs(2);

@@ -3,7 +3,8 @@
 //!
 //! Invariant: recorded history, alert rules and scrapers all use the same samples. Only the leader reports metrics of
 //! the cluster, so sums over all masters are correct.
-//! Deliberately not here: when to record (`controllers/recorder`).
+
+pub mod recorder;
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a caller from another cluster, or one that meant another master, receives only an error that says so. An
 //! unreadable message ends its call or stream with a status, and the process continues. Nothing is forwarded twice.
-//! Deliberately not here: the calling side (`network.rs`, `store/`).
+//! Deliberately not here: the calling side (`raft/network.rs`).
 
 use std::{
     pin::Pin,
@@ -26,7 +26,7 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
-use super::{
+use crate::raft::{
     MemberNode, Proposal, TypeConfig,
     codec::{
         self, Append, Appended, AskVote, Ballot, DecodeError, Kind, Position, SnapshotDone, Transfer,
