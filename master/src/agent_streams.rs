@@ -3,7 +3,10 @@
 //!
 //! Invariant: a request is answered by at most one stream, and only within [`OPENED_WITHIN`]. A stream that no request
 //! waits for is refused.
-//! Deliberately not here: what the streams contain (`logs`, `exec`, `volumes`).
+//! Deliberately not here: what the streams contain (`grpc/logs.rs`, `grpc/exec.rs`, `volumes`).
+
+pub mod exec;
+pub mod logs;
 
 use std::{
     collections::HashMap,

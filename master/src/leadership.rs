@@ -17,6 +17,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    agent_streams::{exec::ExecStreams, logs::LogStreams},
     backup::Backups,
     clock,
     cluster_metrics::{ClusterMetrics, recorder},
@@ -29,7 +30,6 @@ use crate::{
         pools::{LeaderPools, Pools},
         sources, upgrade,
     },
-    grpc::{exec::ExecStreams, logs::LogStreams},
     join_tokens::JoinTokens,
     measurements::Measurements,
     notify::Notifier,

@@ -3,11 +3,14 @@
 //! Invariant: a node without a session has neither usage nor load, which means "unknown", never "zero". Its history
 //! remains.
 
+mod history;
+
 use std::sync::Arc;
 
 use skein_common::NodeId;
 
-use crate::{cluster_metrics::MetricHistory, load::LoadStore, usage::UsageStore};
+pub use self::history::{LONGEST_RANGE, MetricHistory};
+use crate::{load::LoadStore, usage::UsageStore};
 
 /// What the leader knows from measurements. All clones share it.
 #[derive(Debug, Clone, Default)]

@@ -498,7 +498,11 @@ fn reflection<'b>() -> tonic_reflection::server::Builder<'b> {
 }
 
 async fn serve_metrics(address: SocketAddr, store: Store, leader: LeaderHandle, stop: CancellationToken) {
-    scrape::serve(address, Arc::new(move || cluster_metrics::exposition(&store, &leader)), stop).await;
+    let page = move || {
+        let services = leader.try_services();
+        cluster_metrics::exposition(&store, services.as_ref().map(|services| &*services.metrics))
+    };
+    scrape::serve(address, Arc::new(page), stop).await;
 }
 
 async fn run_until(task: impl Future<Output = ()>, stop: CancellationToken) {

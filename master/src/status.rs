@@ -4,6 +4,9 @@
 //! (`ErrorInfo.reason`, domain `skein.io`). Clients branch on those, never on the text.
 //! Deliberately not here: logging. An error that is returned to a caller is not also logged.
 
+mod exec;
+mod volume;
+
 use std::{collections::HashMap, time::Duration};
 
 use hyper::HeaderMap;
@@ -13,11 +16,10 @@ use skein_proto::{InvalidMessage, ProtocolRange, v1::Access};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, PreconditionViolation, StatusExt as _};
 
+pub use self::{exec::ExecError, volume::VolumeError};
 use crate::{
-    grpc::exec::ExecError,
     security::KeyChangeError,
     store::{Compacted, MembershipError, ProposeError, ReadError},
-    volumes::VolumeError,
 };
 
 /// `ErrorInfo.domain` of every error.
@@ -383,8 +385,8 @@ impl From<CallError> for Status {
                 .retry_after(CONGESTION_WAIT),
             CallError::RequestTooLarge(_) => ErrorParts::new(Code::ResourceExhausted, "TOO_LARGE"),
             CallError::Session(error) => session(error),
-            CallError::Exec(error) => not_run(error),
-            CallError::Volume(error) => volume(error),
+            CallError::Exec(error) => exec::parts(error),
+            CallError::Volume(error) => volume::parts(error),
             CallError::Access(error) => {
                 let is_known = matches!(error, AccessError::Role { .. } | AccessError::OtherNode { .. });
                 let code = if is_known { Code::PermissionDenied } else { Code::Unauthenticated };
@@ -482,48 +484,6 @@ fn not_a_member(error: &MembershipError) -> ErrorParts {
         }
         MembershipError::Unknown(_) => outcome_unknown(),
     }
-}
-
-fn not_run(error: &ExecError) -> ErrorParts {
-    let (code, reason) = match error {
-        ExecError::NotRunning { .. } | ExecError::NoneRunning { .. } => {
-            (Code::FailedPrecondition, "NOT_RUNNING")
-        }
-        ExecError::Unreachable { .. } => (Code::Unavailable, "NODE_UNREACHABLE"),
-        ExecError::Refused(_) => (Code::FailedPrecondition, "EXEC_REFUSED"),
-        ExecError::Lost { .. } => (Code::Unavailable, "EXEC_LOST"),
-    };
-    ErrorParts::new(code, reason)
-}
-
-fn volume(error: &VolumeError) -> ErrorParts {
-    let (code, reason) = match error {
-        VolumeError::CopyNotDeleted { error, .. } => return volume(error),
-        VolumeError::Exists { .. } => (Code::AlreadyExists, "ALREADY_EXISTS"),
-        VolumeError::NoRepository | VolumeError::NoClusterKey | VolumeError::NoSecret { .. } => {
-            (Code::FailedPrecondition, "NO_REPOSITORY")
-        }
-        VolumeError::Unreachable { .. } | VolumeError::NoReader => (Code::Unavailable, "NODE_UNREACHABLE"),
-        VolumeError::Lost { .. } => (Code::Unavailable, "VOLUME_TASK_LOST"),
-        VolumeError::Failed { .. } => (Code::FailedPrecondition, "VOLUME_TASK_FAILED"),
-        VolumeError::NoBackup { .. } => (Code::NotFound, "NO_BACKUP"),
-        VolumeError::Stopping => (Code::Unavailable, "STOPPING"),
-        VolumeError::OldAgent { .. }
-        | VolumeError::Busy { .. }
-        | VolumeError::Incomplete { .. }
-        | VolumeError::NotReady { .. }
-        | VolumeError::NoVolumes { .. }
-        | VolumeError::NoNode { .. }
-        | VolumeError::NoLoader { .. }
-        | VolumeError::FormerCopy { .. }
-        | VolumeError::TooOld { .. }
-        | VolumeError::CameBack { .. }
-        | VolumeError::NotStopped { .. }
-        | VolumeError::RecoveryOpen { .. }
-        | VolumeError::InUse { .. }
-        | VolumeError::NotRecorded(_) => (Code::FailedPrecondition, "VOLUME_NOT_READY"),
-    };
-    ErrorParts::new(code, reason)
 }
 
 fn session(error: &SessionError) -> ErrorParts {

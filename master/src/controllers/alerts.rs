@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster_metrics::MetricHistory,
+    measurements::MetricHistory,
     notify::{self, Notifier, NotifyError},
     store::{MAX_COMMAND_BYTES, Store},
     term_tasks::TermTasks,

@@ -36,20 +36,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming, transport::Channel};
 
 use crate::{
-    agent_streams::{AgentStreams, NotOpened},
+    agent_streams::{
+        NotOpened,
+        exec::{AgentExec, ExecStreams, Order, QUEUE},
+    },
     current_call,
     grpc::{
         proxy::{Answerer, Proxy, hand_on},
         read,
     },
     sessions::registry::{Mailbox, Registry},
-    status::CallError,
+    status::{CallError, ExecError},
     store::Store,
     term_tasks::TermTasks,
 };
 
-/// Messages buffered in each direction; a message has some ten KiB.
-const QUEUE: usize = 4;
 /// Timeout for the caller's first message.
 const SAID_WITHIN: Duration = Duration::from_secs(5);
 /// Timeout for the container engine to start the command; the agent's own limits are shorter.
@@ -60,49 +61,7 @@ const MAX_ARGUMENTS: usize = 1024;
 const MAX_COMMAND_BYTES: usize = 128 * 1024;
 
 type Answer = Result<v1::ExecResponse, Status>;
-type Order = Result<v1::ServeExecResponse, Status>;
 pub type ExecStream = Pin<Box<dyn Stream<Item = Answer> + Send>>;
-
-/// Why a command does not run, or stopped running.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ExecError {
-    #[error("{name} does not run: it is {phase}")]
-    NotRunning { name: String, phase: String },
-    #[error("{name} has no running instance")]
-    NoneRunning { name: String },
-    #[error("{node}, the node of {name}, {why}")]
-    Unreachable { name: String, node: String, why: String },
-    #[error("{0}")]
-    Refused(String),
-    #[error("the connection to {peer} was lost; whether the command still runs is not known")]
-    Lost { peer: String },
-}
-
-/// An agent's stream for one command.
-#[derive(Debug)]
-pub struct AgentExec {
-    said: Streaming<v1::ServeExecRequest>,
-    orders: mpsc::Sender<Order>,
-    /// Earlier versions of the agent can only run commands.
-    can_connect: bool,
-}
-
-/// The commands that the leader requests from agents.
-pub type ExecStreams = AgentStreams<AgentExec>;
-
-impl ExecStreams {
-    /// Hands an agent's stream to the waiting call, and returns the messages of that call for the agent.
-    pub async fn receive(
-        &self,
-        mut said: Streaming<v1::ServeExecRequest>,
-    ) -> Result<ReceiverStream<Order>, CallError> {
-        let first = timeout(SAID_WITHIN, said.message()).await;
-        let first = first.ok().and_then(Result::ok).flatten().unwrap_or_default();
-        let (orders, stream) = mpsc::channel(QUEUE);
-        self.deliver(&first.stream_id, AgentExec { said, orders, can_connect: first.can_connect })?;
-        Ok(ReceiverStream::new(stream))
-    }
-}
 
 /// The Exec call, which any master accepts.
 #[derive(Debug)]
@@ -219,7 +178,7 @@ struct Orders<'a, T> {
     credit: &'a Credit,
 }
 
-impl<T: From<Wished>> Orders<'_, T> {
+impl<T: From<Forwarded>> Orders<'_, T> {
     /// Forwards everything that the caller sends. Never returns, because a caller that has nothing more to send still
     /// reads.
     async fn all_of(self, requests: &mut Streaming<v1::ExecRequest>) -> Infallible {
@@ -243,21 +202,21 @@ impl<T: From<Wished>> Orders<'_, T> {
 
     /// A send error is ignored: the end of the answers shows that the receiver is gone.
     async fn send(&self, message: Option<exec_request::Message>) {
-        let _gone = self.queue.send(Wished(v1::ExecRequest { message }).into()).await;
+        let _gone = self.queue.send(Forwarded(v1::ExecRequest { message }).into()).await;
     }
 }
 
 /// One request, for the leader or for an agent.
-struct Wished(v1::ExecRequest);
+struct Forwarded(v1::ExecRequest);
 
-impl From<Wished> for v1::ExecRequest {
-    fn from(Wished(request): Wished) -> Self {
+impl From<Forwarded> for v1::ExecRequest {
+    fn from(Forwarded(request): Forwarded) -> Self {
         request
     }
 }
 
-impl From<Wished> for Order {
-    fn from(Wished(request): Wished) -> Self {
+impl From<Forwarded> for Order {
+    fn from(Forwarded(request): Forwarded) -> Self {
         Ok(v1::ServeExecResponse { request: Some(request) })
     }
 }

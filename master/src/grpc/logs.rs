@@ -18,7 +18,7 @@ use skein_common::{
 };
 use skein_master_state::{ClusterState, state::Change};
 use skein_proto::v1::{self, instance_service_client::InstanceServiceClient, stream_logs_request::Source};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
@@ -27,13 +27,16 @@ use self::{
     merge::Patience,
 };
 use crate::{
-    agent_streams::{AgentStreams, AwaitedStream},
+    agent_streams::{
+        AwaitedStream,
+        logs::{AgentLogs, LogStreams, next_message},
+    },
     grpc::{
         proxy::{Answerer, Proxy, end_of_answer},
         read,
     },
     sessions::registry::Mailbox,
-    status::{CallError, end_of_stream},
+    status::CallError,
     store::{Feed, Store},
     term_tasks::TermTasks,
 };
@@ -79,43 +82,6 @@ impl Sink {
     }
 }
 
-/// An agent's stream with the output of one instance.
-#[derive(Debug)]
-pub struct AgentLogs {
-    first: v1::PushLogsRequest,
-    rest: Streaming<v1::PushLogsRequest>,
-    /// Receives the answer for the agent. Without one, the caller needs no more.
-    end: oneshot::Sender<Result<(), CallError>>,
-}
-
-/// The output that the leader requests from agents.
-pub type LogStreams = AgentStreams<AgentLogs>;
-
-impl LogStreams {
-    /// Hands an agent's stream to the waiting call, and returns when that call needs no more of it.
-    pub async fn receive(&self, mut pushed: Streaming<v1::PushLogsRequest>) -> Result<(), CallError> {
-        let Some(first) = message(&mut pushed).await? else { return Ok(()) };
-        let (end, ended) = oneshot::channel();
-        let id = first.stream_id.clone();
-        self.deliver(&id, AgentLogs { first, rest: pushed, end })?;
-        tokio::select! {
-            biased;
-            () = self.tasks.stopped() => Err(CallError::Stopping),
-            // The agent's stream ends with the call, even if it has more to send.
-            end = ended => end.unwrap_or(Ok(())),
-        }
-    }
-}
-
-async fn message(
-    pushed: &mut Streaming<v1::PushLogsRequest>,
-) -> Result<Option<v1::PushLogsRequest>, CallError> {
-    match pushed.message().await {
-        Ok(message) => Ok(message),
-        Err(status) => end_of_stream(status).map_or(Ok(None), Err),
-    }
-}
-
 /// Forwards the output of one instance until its agent, the caller or this master's leadership ends.
 async fn forward(requested: AwaitedStream<AgentLogs>, sink: Sink, tasks: TermTasks) {
     tokio::select! {
@@ -152,7 +118,7 @@ async fn hand_over_lines(
             sink.error(push.error).await;
             return Ok(());
         }
-        next = message(rest).await?;
+        next = next_message(rest).await?;
     }
     Ok(())
 }

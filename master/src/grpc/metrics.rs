@@ -18,7 +18,7 @@ use tonic::{Request, Response};
 
 use super::{Answer, Api, aside, proxy::Answerer};
 use crate::{
-    cluster_metrics::{LONGEST_RANGE, MetricHistory},
+    measurements::{LONGEST_RANGE, MetricHistory},
     status::CallError,
 };
 

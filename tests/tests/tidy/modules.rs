@@ -10,10 +10,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{SourceFile, check, sources};
 
 const CRATES: &[&str] = &[
+    "agent",
+    "agent/balancer",
     "agent/core",
     "common",
     "common/shell",
+    "master",
     "master/autoscaler",
+    "master/backup",
     "master/metrics",
     "master/planner",
     "master/state",

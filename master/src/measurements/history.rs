@@ -1,0 +1,130 @@
+//! The recent values of all metrics, from which the leader answers queries and evaluates alert rules.
+//!
+//! Deliberately not here: how the values are computed, and when (`cluster_metrics`).
+
+use std::{
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use skein_common::{
+    NodeId, Timestamp,
+    usage::{HostUsage, InstanceUsage},
+};
+use skein_master_metrics::{
+    backfill::Backfill,
+    catalogue::StoreFacts,
+    instance_counters::InstanceCounters,
+    series::{Sample, SeriesStore},
+};
+use tokio::sync::watch;
+
+use crate::{clock::Beginning, meter::Meter, store::Store};
+
+/// The longest range that a query may cover.
+pub const LONGEST_RANGE: Duration = Duration::from_hours(1);
+/// How long a change of the wall clock is reported.
+const TELL_CLOCK_SET: Duration = Duration::from_mins(15);
+
+/// The leader's recent history of metrics.
+#[derive(Debug)]
+pub struct MetricHistory {
+    store: Mutex<SeriesStore>,
+    tally: Mutex<InstanceCounters>,
+    /// The start of the history, and by how much the clock was set at that moment.
+    began: Mutex<(Beginning, Duration)>,
+    past: Mutex<Backfill>,
+    /// Time of the first recording.
+    first: OnceLock<Timestamp>,
+    /// Durations of the planner's passes.
+    pub planner: Meter,
+    recorded: watch::Sender<Timestamp>,
+}
+
+impl Default for MetricHistory {
+    fn default() -> Self {
+        Self {
+            store: Mutex::default(),
+            tally: Mutex::default(),
+            began: Mutex::new((Beginning::now(), Duration::ZERO)),
+            past: Mutex::default(),
+            first: OnceLock::new(),
+            planner: Meter::default(),
+            recorded: watch::Sender::new(Timestamp::default()),
+        }
+    }
+}
+
+impl MetricHistory {
+    /// Locks the history. Recording waits while a query holds the lock.
+    pub fn lock(&self) -> MutexGuard<'_, SeriesStore> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notifies of each new recording, after which alert rules are evaluated.
+    #[must_use]
+    pub fn recorded(&self) -> watch::Receiver<Timestamp> {
+        self.recorded.subscribe()
+    }
+
+    fn began(&self) -> MutexGuard<'_, (Beginning, Duration)> {
+        self.began.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How long the history has been recorded. While it is short, alerts do not conclude anything from missing samples.
+    #[must_use]
+    pub fn recording_for(&self) -> Duration {
+        self.began().0.elapsed()
+    }
+
+    /// By how much the clock was set recently.
+    pub fn clock_set(&self) -> Duration {
+        let (beginning, by) = *self.began();
+        if beginning.elapsed() < TELL_CLOCK_SET { by } else { Duration::ZERO }
+    }
+
+    /// Starts a new history if the clock was set, because times before and after that are not comparable.
+    fn look_at_clock(&self) {
+        let mut began = self.began();
+        if let Some(by) = began.0.clock_set() {
+            *began = (Beginning::now(), by);
+            *self.lock() = SeriesStore::default();
+        }
+    }
+
+    /// Records the present samples of the cluster.
+    pub fn record(&self, store: &Store, sample: impl FnOnce(Timestamp) -> Vec<Sample>) {
+        self.look_at_clock();
+        // Use the cluster's time, because alerts compare samples with times in the state.
+        let now = store.now();
+        self.tally.lock().unwrap_or_else(PoisonError::into_inner).look(&store.snapshot());
+        let samples = sample(now);
+        // At the first recording some agents have not connected yet. A sum over the others would stay in the history as
+        // a wrong value.
+        let first = *self.first.get_or_init(|| now);
+        self.lock().record(now, samples);
+        if first < now {
+            let past = std::mem::take(&mut *self.past());
+            past.record(&store.snapshot(), first, |at, samples| self.lock().record(at, samples));
+        }
+        self.recorded.send_replace(now);
+    }
+
+    fn past(&self) -> MutexGuard<'_, Backfill> {
+        self.past.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stores what a node measured before this master became the leader.
+    pub fn remember(&self, node: NodeId, host: HostUsage, instances: Vec<InstanceUsage>) {
+        self.past().take(node, host, instances);
+    }
+
+    pub fn counters(&self) -> InstanceCounters {
+        self.tally.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn facts(&self) -> StoreFacts {
+        let store = self.lock();
+        StoreFacts { series: store.len(), runs: store.runs(), dropped: store.dropped() }
+    }
+}
