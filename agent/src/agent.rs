@@ -257,7 +257,7 @@ fn follow_engine<R: ContainerRuntime>(
 ) -> watch::Receiver<bool> {
     let (answers, engine) = watch::channel(true);
     let following = stop.clone().run_until_cancelled_owned(engine_health::follow(runtime, answers));
-    tracker.spawn(following.instrument(span.clone()));
+    tracker.spawn(following.instrument(span.clone()).boxed());
     engine
 }
 
@@ -290,14 +290,14 @@ fn wire<R: ContainerRuntime>(
     let (worker, handle) = span.in_scope(|| Worker::new(Arc::clone(&runtime), identity, checkpoint, around));
     if let (Some(folder), Some(limit)) = (config.data_dir.clone(), config.image_disk_limit) {
         let cleaner = ImageCleaner::new(Arc::clone(&runtime), pulled, folder, limit, handle.running());
-        tracker.spawn(cleaner.run(stop.clone()).instrument(span.clone()));
+        tracker.spawn(cleaner.run(stop.clone()).instrument(span.clone()).boxed());
     }
     let (monitoring, measured) = watch::channel(Arc::default());
     let usage = match &config.data_dir {
         Some(data_dir) => {
             let host = HostSampler::new(data_dir.clone());
             let (sampler, usage) = UsageSampler::new(Arc::clone(&runtime), handle.running(), measured, host);
-            tracker.spawn(sampler.run(stop.clone()).instrument(span.clone()));
+            tracker.spawn(sampler.run(stop.clone()).instrument(span.clone()).boxed());
             usage
         }
         None => watch::channel(UsageReport::default()).1,
@@ -310,7 +310,7 @@ fn wire<R: ContainerRuntime>(
         runtime.resolve_with(Resolver::Expected);
         let askers = Askers::new(handle.addresses());
         let server = NameServer::new(*config, names.clone(), askers, Arc::clone(&runtime), sockets.clone());
-        tracker.spawn(server.run(stop.clone()).instrument(span.clone()));
+        tracker.spawn(server.run(stop.clone()).instrument(span.clone()).boxed());
     }
     let balancer = config.proxy.map(|proxy| {
         let (balancer, way) = Balancer::new(proxy, stop.clone());
@@ -326,13 +326,15 @@ fn wire<R: ContainerRuntime>(
             balancer = balancer.with_saved_endpoints(memory, last);
         }
         let fetch = fetch_certificates(certificates, keeper);
-        tracker.spawn(balancer.with_certificates(fetch).with_sockets(sockets).run().instrument(span.clone()));
+        tracker.spawn(
+            balancer.with_certificates(fetch).with_sockets(sockets).run().instrument(span.clone()).boxed(),
+        );
         way
     });
     if let Some(address) = config.metrics {
         let meter = balancer.as_ref().map(|balancer| Arc::clone(balancer.meter()));
         let sources = metrics::Sources { node: config.name.clone(), usage: usage.clone(), meter };
-        tracker.spawn(metrics::serve(address, sources, stop.clone()).instrument(span.clone()));
+        tracker.spawn(metrics::serve(address, sources, stop.clone()).instrument(span.clone()).boxed());
     }
     let (masters, description) = (config.masters.clone(), description(config));
     let session = SessionConfig { masters, node, incarnation, description };
@@ -344,7 +346,7 @@ fn wire<R: ContainerRuntime>(
     let session = Session::new(session, runtime, parts, credentials, connection);
     let refusal = session.refusal();
     for task in [worker.run(stop.clone()).boxed(), session.run(stop.clone()).boxed()] {
-        tracker.spawn(vital(task, stop.clone().drop_guard()).instrument(span.clone()));
+        tracker.spawn(vital(task, stop.clone().drop_guard()).instrument(span.clone()).boxed());
     }
     tracker.close();
     AgentHandle { node, stop, tracker, worker: handle, connection: connected, refusal }

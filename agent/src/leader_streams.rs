@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use skein_proto::v1::agent_service_client::AgentServiceClient;
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -47,17 +48,20 @@ impl LeaderStreams {
         // The permit is held to the end.
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let (master, stop) = (master.clone(), self.stop.clone());
-        self.tracker.spawn(async move {
-            let admission = if permit.is_ok() { Admission::Admitted } else { Admission::TooMany };
-            let served = async {
-                if let Ok(channel) = connect(&master).await {
-                    Box::pin(serve(AgentServiceClient::new(channel), admission)).await;
+        self.tracker.spawn(
+            async move {
+                let admission = if permit.is_ok() { Admission::Admitted } else { Admission::TooMany };
+                let served = async {
+                    if let Ok(channel) = connect(&master).await {
+                        Box::pin(serve(AgentServiceClient::new(channel), admission)).await;
+                    }
+                };
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    () = served => {}
                 }
-            };
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = served => {}
             }
-        });
+            .boxed(),
+        );
     }
 }

@@ -16,6 +16,7 @@ mod volumes;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use skein_agent_core::volume_process::{Backup, Keep, Progress, Work};
 use skein_common::NodeId;
 use skein_proto::{
@@ -100,11 +101,14 @@ impl<R: ContainerRuntime> VolumeTaskServer<R> {
     ) -> Self {
         let NodeSettings { id, name, program, data_dir } = settings;
         let paused = PausedContainers::new(data_dir);
-        tracker.spawn(stop.clone().run_until_cancelled_owned(paused.clone().recover(Arc::clone(&runtime))));
+        tracker.spawn(
+            stop.clone().run_until_cancelled_owned(paused.clone().recover(Arc::clone(&runtime))).boxed(),
+        );
         let (has_recovered_copies, tasks) = (OnceCell::new(), tracker.clone());
         let node = Node { runtime, worker, id, name, program, paused, has_recovered_copies, tracker: tasks };
         let node = Arc::new(node);
-        tracker.spawn(stop.clone().run_until_cancelled_owned(copy::recover_at_start(Arc::clone(&node))));
+        tracker
+            .spawn(stop.clone().run_until_cancelled_owned(copy::recover_at_start(Arc::clone(&node))).boxed());
         Self { node, streams: LeaderStreams::new(TASKS, tracker, stop) }
     }
 

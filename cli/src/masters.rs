@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status, transport::Endpoint};
 use tonic_types::StatusExt as _;
@@ -205,6 +206,25 @@ impl Masters {
         F: Fn(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
+        let answer = Cell::new(None);
+        let attempt = |channel| {
+            let (asked, answer) = (ask(channel), &answer);
+            async move {
+                answer.set(Some(asked.await?.into_inner()));
+                Ok(())
+            }
+            .boxed_local()
+        };
+        self.retry(repeat, &attempt).await?;
+        answer.take().ok_or_else(|| Failure::Failed("the master sent no answer".to_owned()))
+    }
+
+    /// Not generic, so that it is compiled once and not for each call of the API.
+    async fn retry<'a>(
+        &self,
+        repeat: Repeat,
+        ask: &dyn Fn(Connection) -> LocalBoxFuture<'a, Result<(), Status>>,
+    ) -> Result<(), Failure> {
         let mut search = Search::begin(self, repeat);
         loop {
             let (attempt, verdict) = match self.connect().await {
@@ -218,9 +238,9 @@ impl Masters {
                         Repeat::Resumable | Repeat::WhenNotDone => search.left(),
                     };
                     let status = match timeout(limit, ask(channel)).await {
-                        Ok(Ok(response)) => {
+                        Ok(Ok(())) => {
                             self.reached.set(true);
-                            return Ok(response.into_inner());
+                            return Ok(());
                         }
                         Ok(Err(status)) => status,
                         Err(_) => {

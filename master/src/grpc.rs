@@ -45,8 +45,8 @@ pub mod write;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
-use crate::security::Security;
 use crate::{backup::Backups, leadership::LeaderHandle, store::Store};
+use crate::{security::Security, shared::Shared};
 use exec::ExecCalls;
 use logs::LogCalls;
 use proxy::Proxy;
@@ -81,9 +81,12 @@ impl Caller {
     }
 }
 
+/// Implements all services of the API.
+pub type Api = Shared<ApiParts>;
+
 /// What every service of the API needs.
 #[derive(Debug)]
-pub struct Api {
+pub struct ApiParts {
     store: Store,
     leader: LeaderHandle,
     watches: Watches,
@@ -95,7 +98,7 @@ pub struct Api {
     backup_senders: backup::Senders,
 }
 
-impl Api {
+impl ApiParts {
     #[must_use]
     pub fn new(
         store: Store,

@@ -11,6 +11,7 @@ mod program;
 
 use std::{error::Error, path::PathBuf};
 
+use futures_util::future::BoxFuture;
 use skein_common::{
     Timestamp,
     alert::{Receiver, ReceiverKind},
@@ -76,13 +77,15 @@ impl Notifier {
     ///
     /// # Errors
     /// When the receiver did not accept it.
-    pub async fn tell(&self, notice: &Notice, now: Timestamp) -> Result<(), NotifyError> {
-        if notice.alerts.is_empty() {
-            return Ok(());
-        }
-        let within = notice.receiver.timeout.unwrap_or(Receiver::TIMEOUT);
-        let told = self.dispatch(notice, now);
-        timeout(within, told).await.unwrap_or(Err(NotifyError::Late { within }))
+    pub fn tell<'a>(&'a self, notice: &'a Notice, now: Timestamp) -> BoxFuture<'a, Result<(), NotifyError>> {
+        Box::pin(async move {
+            if notice.alerts.is_empty() {
+                return Ok(());
+            }
+            let within = notice.receiver.timeout.unwrap_or(Receiver::TIMEOUT);
+            let told = self.dispatch(notice, now);
+            timeout(within, told).await.unwrap_or(Err(NotifyError::Late { within }))
+        })
     }
 
     async fn dispatch(&self, notice: &Notice, now: Timestamp) -> Result<(), NotifyError> {

@@ -15,6 +15,7 @@ mod status_codes;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use futures_util::{FutureExt as _, future::BoxFuture};
 use skein_master_planner::liveness::LivenessConfig;
 use skein_proto::v1::{
     access_service_server::AccessServiceServer, agent_service_server::AgentServiceServer,
@@ -46,7 +47,7 @@ use crate::{
     backup::{BackupPlan, Backups},
     cluster_metrics,
     controllers::autoscaler::DEFAULT_PERIOD,
-    grpc::{Api, watch::Watches},
+    grpc::{Api, ApiParts, watch::Watches},
     leadership::{self, LeaderHandle, RoleKeeper},
     notify::{Notifier, leaderless},
     raft::identity::IdentityError,
@@ -211,11 +212,13 @@ impl Master {
     ///
     /// # Errors
     /// When the unlock key cannot be received.
-    pub async fn unlock(mut config: MasterConfig) -> Result<MasterConfig, StartError> {
-        if let Some(key) = joining::locked_key(&config) {
-            config.cluster_key.unlock = Some(locked::wait(key, &config).await?);
-        }
-        Ok(config)
+    pub fn unlock(mut config: MasterConfig) -> BoxFuture<'static, Result<MasterConfig, StartError>> {
+        Box::pin(async move {
+            if let Some(key) = joining::locked_key(&config) {
+                config.cluster_key.unlock = Some(locked::wait(key, &config).await?);
+            }
+            Ok(config)
+        })
     }
 
     /// Binds the ports and starts the master.
@@ -277,7 +280,11 @@ impl BoundMaster {
     ///
     /// # Errors
     /// When the data folder cannot be used.
-    pub async fn start(self) -> Result<MasterHandle, StartError> {
+    pub fn start(self) -> BoxFuture<'static, Result<MasterHandle, StartError>> {
+        Box::pin(self.assemble())
+    }
+
+    async fn assemble(self) -> Result<MasterHandle, StartError> {
         let me = self.member();
         let (security, others) = self.security().await?;
         let is_listed = self.config.initial_masters.iter().any(|(name, _)| *name == self.config.name);
@@ -288,17 +295,18 @@ impl BoundMaster {
         let notifier = Notifier { programs: self.config.alert_programs.clone() };
         let backups = Backups::new(store.clone(), security.clone(), self.config.backup.clone());
         let (keeper, leader) = self.role_keeper(&store, &notifier, &security, &backups);
-        tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()));
-        let roles = tokio::spawn(keeper.run(stop_roles.clone()));
+        tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()).boxed());
+        let roles = tokio::spawn(keeper.run(stop_roles.clone()).boxed());
         let is_joining = !others.is_empty();
         if store.status().waits_to_be_added && is_joining {
             let joining = joining::take_part(me.clone(), others, security.trust());
-            tracker.spawn(run_until(joining, stop_servers.clone()));
+            tracker.spawn(run_until(joining, stop_servers.clone()).boxed());
         }
-        tracker.spawn(leadership::announce(store.clone(), me, is_listed, stop_servers.clone()));
-        tracker.spawn(security.clone().renew(stop_servers.clone()));
+        tracker.spawn(leadership::announce(store.clone(), me, is_listed, stop_servers.clone()).boxed());
+        tracker.spawn(security.clone().renew(stop_servers.clone()).boxed());
         if let Some(address) = self.config.metrics_address {
-            tracker.spawn(serve_metrics(address, store.clone(), leader.clone(), stop_servers.clone()));
+            tracker
+                .spawn(serve_metrics(address, store.clone(), leader.clone(), stop_servers.clone()).boxed());
         }
         let limits = &self.config.limits;
         let watches = Watches::new(
@@ -308,10 +316,11 @@ impl BoundMaster {
             tracker.clone(),
             stop_servers.clone(),
         );
-        let api = Arc::new(Api::new(store.clone(), leader, watches, security.clone(), backups));
+        let api =
+            Arc::new(Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups)));
         let (health, health_service) = tonic_health::server::health_reporter();
         let routes = api_routes(&api, limits, health_service)?;
-        tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()));
+        tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
         let serving = Serving {
             routes,
             store: store.clone(),
@@ -550,32 +559,39 @@ impl MasterHandle {
     }
 
     /// Stops gracefully: transfers leadership, redirects the agents and lets calls finish.
-    pub async fn stop(self) {
-        if self.store.leadership().borrow().is_self && self.store.status().members.len() > 1 {
-            match timeout(TRANSFER_WITHIN, self.store.transfer_leadership(None)).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => {
-                    tracing::warn!(error = &error as &dyn std::error::Error, "leadership was not handed on");
+    pub fn stop(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.store.leadership().borrow().is_self && self.store.status().members.len() > 1 {
+                match timeout(TRANSFER_WITHIN, self.store.transfer_leadership(None)).await {
+                    Ok(Ok(_)) => {}
+                    Ok(Err(error)) => {
+                        tracing::warn!(
+                            error = &error as &dyn std::error::Error,
+                            "leadership was not handed on"
+                        );
+                    }
+                    Err(_) => tracing::warn!("leadership was not handed on in time"),
                 }
-                Err(_) => tracing::warn!("leadership was not handed on in time"),
             }
-        }
-        self.halt().await;
+            self.halt().await;
+        })
     }
 
     /// Stops without transferring leadership, as in a crash, but closes the data folder.
-    pub async fn halt(self) {
-        self.stop_roles.cancel();
-        let _ = self.roles.await;
-        self.stop_servers.cancel();
-        self.tracker.close();
-        self.tracker.wait().await;
-        // Keep the cluster port open as long as the API, because calls that change something need the other masters to
-        // finish.
-        drain(self.api).await;
-        self.stop_cluster.cancel();
-        // This also ends the streams of entries from the leader, which would otherwise last as long as its term.
-        self.store.shutdown().await;
-        drain(self.cluster).await;
+    pub fn halt(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.stop_roles.cancel();
+            let _ = self.roles.await;
+            self.stop_servers.cancel();
+            self.tracker.close();
+            self.tracker.wait().await;
+            // Keep the cluster port open as long as the API, because calls that change something need the other masters to
+            // finish.
+            drain(self.api).await;
+            self.stop_cluster.cancel();
+            // This also ends the streams of entries from the leader, which would otherwise last as long as its term.
+            self.store.shutdown().await;
+            drain(self.cluster).await;
+        })
     }
 }

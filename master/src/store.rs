@@ -13,6 +13,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use skein_common::{Revision, Timestamp};
 use skein_master_metrics::catalogue;
 use skein_master_state::{ClusterState, Outcome, Rejection};
@@ -248,9 +249,9 @@ fn follow_leadership(
         fatal: options.fatal.clone(),
         leadership: sender,
     };
-    tasks.spawn(observer.run(stop.clone()));
+    tasks.spawn(observer.run(stop.clone()).boxed());
     let heartbeat = Duration::from_millis(options.timing.heartbeat_ms);
-    tasks.spawn(leadership::beat(raft.clone(), heartbeat, stop.clone()));
+    tasks.spawn(leadership::beat(raft.clone(), heartbeat, stop.clone()).boxed());
     leadership
 }
 
@@ -276,17 +277,17 @@ impl Store {
             timing: options.timing.clone(),
             masters: options.initial_masters,
         };
-        tasks.spawn(formation.run(stop.clone()));
+        tasks.spawn(formation.run(stop.clone()).boxed());
         let compaction = compaction::Compaction {
             raft: raft.clone(),
             log: reader.clone(),
             snapshots: snapshots.clone(),
             timing: options.timing.clone(),
         };
-        tasks.spawn(compaction.run(stop.clone()));
+        tasks.spawn(compaction.run(stop.clone()).boxed());
         let lease = Duration::from_millis(options.timing.lease_ms());
         let (batcher, batches) = batch::Batcher::new(raft.clone(), identity.id(), leadership.clone(), lease);
-        tasks.spawn(batcher.run(stop.clone()));
+        tasks.spawn(batcher.run(stop.clone()).boxed());
         let store = Self(Shared::new(Inner {
             raft,
             identity,
@@ -320,8 +321,8 @@ impl Store {
 
     /// Starts what the store does by itself until it is closed.
     fn start_tasks(&self) {
-        self.0.tasks.spawn(self.clone().keep_votes());
-        self.0.tasks.spawn(self.clone().watch_disk());
+        self.0.tasks.spawn(self.clone().keep_votes().boxed());
+        self.0.tasks.spawn(self.clone().watch_disk().boxed());
         self.0.tasks.close();
     }
 
@@ -395,17 +396,19 @@ impl Store {
     }
 
     /// Leaves consensus and closes the files; the folder can then be opened again.
-    pub async fn shutdown(&self) {
-        self.0.stop.cancel();
-        self.0.tasks.wait().await;
-        if let Err(error) = self.0.raft.shutdown().await {
-            tracing::warn!(error = &error as &dyn std::error::Error, "consensus ended with an error");
-        }
-        let closed = self.0.closed.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(closed) = closed {
-            // An error means that the writer has already ended.
-            let _ = closed.await;
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.0.stop.cancel();
+            self.0.tasks.wait().await;
+            if let Err(error) = self.0.raft.shutdown().await {
+                tracing::warn!(error = &error as &dyn std::error::Error, "consensus ended with an error");
+            }
+            let closed = self.0.closed.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if let Some(closed) = closed {
+                // An error means that the writer has already ended.
+                let _ = closed.await;
+            }
+        })
     }
 }
 

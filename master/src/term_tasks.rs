@@ -3,6 +3,7 @@
 //! Invariant: when [`TermTasks::end`] returns, every task that was started here has ended.
 //! Deliberately not here: which tasks there are, and when a term begins and ends (`leadership`).
 
+use futures_util::FutureExt as _;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// `EX_SOFTWARE`: an internal error.
@@ -18,7 +19,7 @@ pub struct TermTasks {
 impl TermTasks {
     /// Starts a task. It must end soon after [`TermTasks::stopped`] resolves.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tracker.spawn(task);
+        self.tracker.spawn(task.boxed());
     }
 
     /// Starts a task that is dropped when this master's leadership ends.
@@ -34,7 +35,7 @@ impl TermTasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let running = tokio::spawn(run(self.stop.clone()));
+        let running = tokio::spawn(run(self.stop.clone()).boxed());
         self.spawn(async move {
             if let Err(error) = running.await
                 && error.is_panic()

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use skein_common::{Revision, Timestamp};
 use skein_master_backup::{BackupError, Header, Master, file};
 use skein_master_state::{ClusterState, CommandKind, command::RecoveryCommand, invariant};
@@ -126,50 +127,54 @@ impl fmt::Display for Restored {
 ///
 /// # Errors
 /// When the backup or the folder cannot be used.
-pub async fn restore(options: &RestoreOptions) -> Result<Restored, RestoreError> {
-    let folder = data_folder(&options.data_dir)?;
-    // Nothing else may use the folder until the end.
-    let _lock = lock(&folder)?;
-    let own_key = folder.join(CLUSTER_KEY);
-    let key_file = options.cluster_key_file.clone().or_else(|| Some(own_key).filter(|file| file.exists()));
-    let key = key_file.map(|file| ClusterKey::load_with(&file, options.unlock_key.as_ref())).transpose()?;
-    let (header, state) = read(options, key.as_ref()).await?;
-    let broken = invariant::check(&state).len();
-    let had_plain = key.is_some() && !state.access().requires_tls;
+pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, RestoreError>> {
+    Box::pin(async move {
+        let folder = data_folder(&options.data_dir)?;
+        // Nothing else may use the folder until the end.
+        let _lock = lock(&folder)?;
+        let own_key = folder.join(CLUSTER_KEY);
+        let key_file =
+            options.cluster_key_file.clone().or_else(|| Some(own_key).filter(|file| file.exists()));
+        let key =
+            key_file.map(|file| ClusterKey::load_with(&file, options.unlock_key.as_ref())).transpose()?;
+        let (header, state) = read(options, key.as_ref()).await?;
+        let broken = invariant::check(&state).len();
+        let had_plain = key.is_some() && !state.access().requires_tls;
 
-    let masters = header.masters.into_iter().map(member).collect();
-    let (identity, me, others) = choose(options, &folder, masters)?;
-    // Agents run containers that the backup does not know.
-    let first = CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: header.created_at });
-    let master = LoneMaster {
-        identity: &identity,
-        me: &me,
-        term: header.term,
-        index: header.revision.0,
-        state,
-        first,
-    };
-    let add = |new: &Path| {
-        if let Some(key) = &key {
-            key.save(&new.join(CLUSTER_KEY)).map_err(io::Error::other)?;
-        }
-        // Damaged data is a reason to restore, so what cannot be read is no obstacle.
-        if folder.exists()
-            && let Err(error) = copy_other_files(&folder, new)
-        {
-            tracing::warn!(error = &error as &dyn Error, "some files of the old folder were not copied");
-        }
-        Ok(())
-    };
-    let kept = master.replace(&folder, "restore", add).await?;
-    Ok(Restored {
-        me,
-        others,
-        revision: header.revision,
-        created_at: header.created_at,
-        kept,
-        broken,
-        accepts_plain: had_plain && !folder.join(TLS_ONLY_FILE).exists(),
+        let masters = header.masters.into_iter().map(member).collect();
+        let (identity, me, others) = choose(options, &folder, masters)?;
+        // Agents run containers that the backup does not know.
+        let first = CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: header.created_at });
+        let master = LoneMaster {
+            identity: &identity,
+            me: &me,
+            term: header.term,
+            index: header.revision.0,
+            state,
+            first,
+        };
+        let add = |new: &Path| {
+            if let Some(key) = &key {
+                key.save(&new.join(CLUSTER_KEY)).map_err(io::Error::other)?;
+            }
+            // Damaged data is a reason to restore, so what cannot be read is no obstacle.
+            if folder.exists()
+                && let Err(error) = copy_other_files(&folder, new)
+            {
+                tracing::warn!(error = &error as &dyn Error, "some files of the old folder were not copied");
+            }
+            Ok(())
+        };
+        let kept = master.replace(&folder, "restore", add).await?;
+        Ok(Restored {
+            me,
+            others,
+            revision: header.revision,
+            created_at: header.created_at,
+            kept,
+            broken,
+            accepts_plain: had_plain && !folder.join(TLS_ONLY_FILE).exists(),
+        })
     })
 }
 

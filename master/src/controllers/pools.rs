@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use skein_common::{PoolId, Timestamp, pool::PoolSpec};
 use skein_master_planner::node_pools::{
     Call, Failures, LIST, Listing, Listings, NodeOperation, PoolController,
@@ -283,13 +284,16 @@ impl Pools {
     ) {
         self.busy.insert(pool);
         let (sender, stop) = (self.sender.clone(), stop.clone());
-        self.tracker.spawn(async move {
-            tokio::select! {
-                () = job => {}
-                () = stop.cancelled() => {}
+        self.tracker.spawn(
+            async move {
+                tokio::select! {
+                    () = job => {}
+                    () = stop.cancelled() => {}
+                }
+                let _ = sender.send(Ended::Free(pool));
             }
-            let _ = sender.send(Ended::Free(pool));
-        });
+            .boxed(),
+        );
     }
 
     async fn take(&mut self, ended: Ended) {

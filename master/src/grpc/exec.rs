@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, future::BoxFuture};
 use skein_common::{
     Violations,
     instance::{Desired, Instance},
@@ -78,22 +78,27 @@ impl ExecCalls {
     }
 
     /// Starts one call.
-    pub async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> Result<ExecStream, CallError> {
-        let permit = self.permits.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| CallError::TooMany { what: "commands", limit: MAX_CALLS })?;
-        let answers: ExecStream = match self.proxy.answerer_apart(&request).await? {
-            Answerer::There(channel) => Box::pin(pass_on(channel, request.into_inner()).await?),
-            Answerer::Here(leader) => {
-                let mut requests = request.into_inner();
-                let start = first(&mut requests).await?;
-                self.store.linearize().await?;
-                Box::pin(begin(&self.store.snapshot(), &leader.exec, start, requests).await?)
-            }
-        };
-        Ok(Box::pin(answers.inspect(move |_| {
-            // The permit is released when the stream ends.
-            let _held = &permit;
-        })))
+    pub fn exec(
+        &self,
+        request: Request<Streaming<v1::ExecRequest>>,
+    ) -> BoxFuture<'_, Result<ExecStream, CallError>> {
+        Box::pin(async move {
+            let permit = self.permits.clone().try_acquire_owned();
+            let permit = permit.map_err(|_| CallError::TooMany { what: "commands", limit: MAX_CALLS })?;
+            let answers: ExecStream = match self.proxy.answerer_apart(&request).await? {
+                Answerer::There(channel) => Box::pin(pass_on(channel, request.into_inner()).await?),
+                Answerer::Here(leader) => {
+                    let mut requests = request.into_inner();
+                    let start = first(&mut requests).await?;
+                    self.store.linearize().await?;
+                    Box::pin(begin(&self.store.snapshot(), &leader.exec, start, requests).await?)
+                }
+            };
+            Ok(answers.inspect(move |_| {
+                // The permit is released when the stream ends.
+                let _held = &permit;
+            }).boxed())
+        })
     }
 }
 

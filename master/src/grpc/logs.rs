@@ -11,7 +11,7 @@ mod merge;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, future::BoxFuture};
 use skein_common::{
     InstanceId, ServiceId, Violations,
     instance::{Desired, Instance},
@@ -138,23 +138,31 @@ impl LogCalls {
     }
 
     /// Starts one call.
-    pub async fn stream(&self, request: Request<v1::StreamLogsRequest>) -> Result<LogStream, CallError> {
-        let permit = self.permits.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| CallError::TooMany { what: "calls for logs", limit: MAX_CALLS })?;
-        let answer = self.proxy.ask_apart(&request, |leader, request| async move {
-            InstanceServiceClient::new(leader).stream_logs(request).await
-        });
-        let lines: LogStream = match answer.await? {
-            Answerer::There(answer) => Box::pin(answer.into_inner().map(|line| line.map_err(end_of_answer))),
-            Answerer::Here(leader) => {
-                self.store.linearize().await?;
-                Box::pin(start(&self.store, &leader.logs, request.into_inner())?)
-            }
-        };
-        Ok(Box::pin(lines.inspect(move |_| {
-            // The permit is released when the stream ends.
-            let _held = &permit;
-        })))
+    pub fn stream(
+        &self,
+        request: Request<v1::StreamLogsRequest>,
+    ) -> BoxFuture<'_, Result<LogStream, CallError>> {
+        Box::pin(async move {
+            let permit = self.permits.clone().try_acquire_owned();
+            let permit =
+                permit.map_err(|_| CallError::TooMany { what: "calls for logs", limit: MAX_CALLS })?;
+            let answer = self.proxy.ask_apart(&request, |leader, request| async move {
+                InstanceServiceClient::new(leader).stream_logs(request).await
+            });
+            let lines: LogStream = match answer.await? {
+                Answerer::There(answer) => {
+                    Box::pin(answer.into_inner().map(|line| line.map_err(end_of_answer)))
+                }
+                Answerer::Here(leader) => {
+                    self.store.linearize().await?;
+                    Box::pin(start(&self.store, &leader.logs, request.into_inner())?)
+                }
+            };
+            Ok(lines.inspect(move |_| {
+                // The permit is released when the stream ends.
+                let _held = &permit;
+            }).boxed())
+        })
     }
 }
 

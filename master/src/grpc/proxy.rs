@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use skein_common::access::Caller;
 use skein_security::{Trust, connect::TrustVersion};
 use tokio::time::{Instant, timeout_at};
 use tonic::{
     Code, Request, Response, Status,
     codegen::http::HeaderMap,
-    metadata::MetadataValue,
+    metadata::{MetadataMap, MetadataValue},
     transport::{Channel, Endpoint},
 };
 use tonic_types::StatusExt as _;
@@ -119,7 +120,7 @@ impl Proxy {
         let mut until = Instant::now() + LEADER_WITHIN;
         let mut was_lost = false;
         loop {
-            let leader = match self.find(request, until).await? {
+            let leader = match self.find(request.metadata(), until).await? {
                 Answerer::Here(services) => return Ok(Answerer::Here(services)),
                 Answerer::There(leader) => leader,
             };
@@ -149,29 +150,35 @@ impl Proxy {
     /// Finds the master that answers this call, and opens a separate connection to it. For calls that cannot be
     /// repeated.
     pub async fn answerer_apart<T>(&self, request: &Request<T>) -> Result<Answerer<Channel>, CallError> {
-        match self.find(request, Instant::now() + LEADER_WITHIN).await? {
+        match self.find(request.metadata(), Instant::now() + LEADER_WITHIN).await? {
             Answerer::Here(services) => Ok(Answerer::Here(services)),
             Answerer::There(leader) => Ok(Answerer::There(self.dial(&leader.address)?)),
         }
     }
 
-    async fn find<T>(&self, request: &Request<T>, until: Instant) -> Result<Answerer<Remote>, CallError> {
-        if let Some(services) = self.leader.services().await {
-            return Ok(Answerer::Here(services));
-        }
-        if request.metadata().contains_key(MARK) {
-            return Err(CallError::NoLeader);
-        }
-        let mut leadership = self.store.leadership();
-        let known = leadership.wait_for(|seen| seen.is_self || self.remote(seen).is_some());
-        let seen = match timeout_at(until, known).await {
-            Ok(Ok(seen)) => seen.clone(),
-            Ok(Err(_)) | Err(_) => return Err(CallError::NoLeader),
-        };
-        if seen.is_self {
-            return self.leader.services().await.map(Answerer::Here).ok_or(CallError::NoLeader);
-        }
-        self.remote(&seen).map(Answerer::There).ok_or(CallError::NoLeader)
+    fn find<'a>(
+        &'a self,
+        metadata: &'a MetadataMap,
+        until: Instant,
+    ) -> BoxFuture<'a, Result<Answerer<Remote>, CallError>> {
+        Box::pin(async move {
+            if let Some(services) = self.leader.services().await {
+                return Ok(Answerer::Here(services));
+            }
+            if metadata.contains_key(MARK) {
+                return Err(CallError::NoLeader);
+            }
+            let mut leadership = self.store.leadership();
+            let known = leadership.wait_for(|seen| seen.is_self || self.remote(seen).is_some());
+            let seen = match timeout_at(until, known).await {
+                Ok(Ok(seen)) => seen.clone(),
+                Ok(Err(_)) | Err(_) => return Err(CallError::NoLeader),
+            };
+            if seen.is_self {
+                return self.leader.services().await.map(Answerer::Here).ok_or(CallError::NoLeader);
+            }
+            self.remote(&seen).map(Answerer::There).ok_or(CallError::NoLeader)
+        })
     }
 
     fn channel(&self, address: String) -> Result<Channel, CallError> {

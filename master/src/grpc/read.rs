@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use skein_common::{Violations, instance::Instance, node::Node};
 use skein_master_state::{ClusterState, Rejection, command::ObjectKind, state::Service};
 use skein_proto::v1::Consistency;
@@ -13,19 +14,24 @@ use skein_proto::v1::Consistency;
 use crate::{status::CallError, store::Store};
 
 /// Returns a state that is fresh enough for this consistency.
-pub async fn state(store: &Store, consistency: i32) -> Result<Arc<ClusterState>, CallError> {
-    match Consistency::try_from(consistency) {
-        Ok(Consistency::Unspecified | Consistency::Linearizable) => {
-            store.linearize().await?;
-            Ok(store.snapshot())
+pub fn state(store: &Store, consistency: i32) -> BoxFuture<'_, Result<Arc<ClusterState>, CallError>> {
+    Box::pin(async move {
+        match Consistency::try_from(consistency) {
+            Ok(Consistency::Unspecified | Consistency::Linearizable) => {
+                store.linearize().await?;
+                Ok(store.snapshot())
+            }
+            Ok(Consistency::Stale) => Ok(store.snapshot()),
+            Err(unknown) => {
+                let mut found = Violations::default();
+                found.add(
+                    "consistency",
+                    format!("{unknown}: use CONSISTENCY_LINEARIZABLE or CONSISTENCY_STALE"),
+                );
+                Err(found.into())
+            }
         }
-        Ok(Consistency::Stale) => Ok(store.snapshot()),
-        Err(unknown) => {
-            let mut found = Violations::default();
-            found.add("consistency", format!("{unknown}: use CONSISTENCY_LINEARIZABLE or CONSISTENCY_STALE"));
-            Err(found.into())
-        }
-    }
+    })
 }
 
 /// Looks in the local state first, and in a linearizable one before giving up.

@@ -12,6 +12,7 @@ mod message;
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use futures_util::FutureExt as _;
 use skein_common::Revision;
 use skein_master_state::ClusterState;
 use skein_proto::v1::ChangeType;
@@ -113,7 +114,7 @@ impl Watches {
             told: after,
             told_at: Instant::now(),
         };
-        self.tracker.spawn(watch.run(state, feed, self.stop.clone(), permit));
+        self.tracker.spawn(watch.run(state, feed, self.stop.clone(), permit).boxed());
         Ok(delivery)
     }
 

@@ -7,6 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use prost::Message as _;
 use serde::Serialize;
 use skein_common::{
@@ -207,30 +208,36 @@ impl Write {
     }
 
     /// Proposes the command, or applies it to a copy of the state. Refuses what the caller may not do.
-    pub async fn run(&self, store: &Store, kind: CommandKind) -> Result<Written, CallError> {
-        let state = store.snapshot();
-        current_call::changes(|| authorization::object(&state, &kind));
-        authorization::authorize(&current_call::caller(), &state, &kind)?;
-        drop(state);
-        if self.validate_only {
-            return self.rehearse(store, kind).await;
-        }
-        let mut renewal = 0;
-        loop {
-            match self.renewal(renewal).commit(store, kind.clone()).await {
-                Err(CallError::Rejected(rejection @ Rejection::StaleEtag { .. })) => {
-                    renewal += 1;
-                    store.linearize().await?;
-                    let state = store.snapshot();
-                    let holds = etag::renew(&state, &mut kind.clone());
-                    let was_repeated = self.renewal(renewal).recorded(&state).is_some();
-                    if renewal > MAX_RENEWALS || !(holds || was_repeated) {
-                        return Err(rejection.into());
-                    }
-                }
-                result => return result,
+    pub fn run<'a>(
+        &'a self,
+        store: &'a Store,
+        kind: CommandKind,
+    ) -> BoxFuture<'a, Result<Written, CallError>> {
+        Box::pin(async move {
+            let state = store.snapshot();
+            current_call::changes(|| authorization::object(&state, &kind));
+            authorization::authorize(&current_call::caller(), &state, &kind)?;
+            drop(state);
+            if self.validate_only {
+                return self.rehearse(store, kind).await;
             }
-        }
+            let mut renewal = 0;
+            loop {
+                match self.renewal(renewal).commit(store, kind.clone()).await {
+                    Err(CallError::Rejected(rejection @ Rejection::StaleEtag { .. })) => {
+                        renewal += 1;
+                        store.linearize().await?;
+                        let state = store.snapshot();
+                        let holds = etag::renew(&state, &mut kind.clone());
+                        let was_repeated = self.renewal(renewal).recorded(&state).is_some();
+                        if renewal > MAX_RENEWALS || !(holds || was_repeated) {
+                            return Err(rejection.into());
+                        }
+                    }
+                    result => return result,
+                }
+            }
+        })
     }
 
     fn command(&self, store: &Store, mut kind: CommandKind) -> Command {

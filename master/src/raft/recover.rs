@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use futures_util::stream;
+use futures_util::{future::BoxFuture, stream};
 use openraft::{RaftLogReader as _, storage::RaftStateMachine as _};
 use skein_master_state::{ClusterState, CommandKind};
 
@@ -92,27 +92,29 @@ struct Replayed {
 }
 
 /// Recovers the master whose data is in `data_dir`.
-pub async fn recover(data_dir: &Path) -> Result<Recovered, RecoverError> {
-    let no_data = || RecoverError::NoData { folder: data_dir.to_owned() };
-    let folder = match fs::canonicalize(data_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(no_data()),
-        folder => folder?,
-    };
-    let identity = Identity::existing(&folder)?.ok_or_else(no_data)?;
-    // The open log keeps the folder locked until the end.
-    let (mut log, _closed) = LogStore::open(&folder.join("log"), LogOptions::default(), returned())?;
-    let Replayed { last, term, members, state } = replay(&mut log, &folder).await?.ok_or_else(no_data)?;
-    let (me, others): (Vec<_>, Vec<_>) = members.nodes().partition(|(id, _)| **id == identity.id());
-    let Some((_, me)) = me.first().copied() else {
-        return Err(RecoverError::Removed { name: identity.name().to_owned() });
-    };
+pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>> {
+    Box::pin(async move {
+        let no_data = || RecoverError::NoData { folder: data_dir.to_owned() };
+        let folder = match fs::canonicalize(data_dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(no_data()),
+            folder => folder?,
+        };
+        let identity = Identity::existing(&folder)?.ok_or_else(no_data)?;
+        // The open log keeps the folder locked until the end.
+        let (mut log, _closed) = LogStore::open(&folder.join("log"), LogOptions::default(), returned())?;
+        let Replayed { last, term, members, state } = replay(&mut log, &folder).await?.ok_or_else(no_data)?;
+        let (me, others): (Vec<_>, Vec<_>) = members.nodes().partition(|(id, _)| **id == identity.id());
+        let Some((_, me)) = me.first().copied() else {
+            return Err(RecoverError::Removed { name: identity.name().to_owned() });
+        };
 
-    let (me, others) = (me.clone(), others.into_iter().map(|(_, node)| node.clone()).collect());
-    // The state is that of the former cluster, so nothing has to be adopted. This command changes only the revision.
-    let first = CommandKind::Observe { reports: Vec::new() };
-    let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
-    let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
-    Ok(Recovered { me, others, last: last.index, term: term_of(&last), kept: kept.unwrap_or_default() })
+        let (me, others) = (me.clone(), others.into_iter().map(|(_, node)| node.clone()).collect());
+        // The state is that of the former cluster, so nothing has to be adopted. This command changes only the revision.
+        let first = CommandKind::Observe { reports: Vec::new() };
+        let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
+        let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
+        Ok(Recovered { me, others, last: last.index, term: term_of(&last), kept: kept.unwrap_or_default() })
+    })
 }
 
 /// Copies everything that the new folder does not have, such as the cluster key, the audit log and folders of the user.

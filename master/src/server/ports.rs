@@ -5,6 +5,7 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use skein_master_state::access::AccessState;
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -67,15 +68,16 @@ impl Serving {
     /// Follows what the cluster stores about access.
     pub(super) fn guard(&self, data_dir: &Path) -> Access {
         let (sender, access) = watch::channel(self.store.snapshot().shared_access());
-        self.tracker.spawn(guard::follow(self.store.clone(), sender, self.stop.clone()));
+        self.tracker.spawn(guard::follow(self.store.clone(), sender, self.stop.clone()).boxed());
         let ending = guard::end_plain_text(
             self.security.clone(),
             access.clone(),
             data_dir.to_owned(),
             self.stop.clone(),
         );
-        self.tracker.spawn(ending);
-        self.tracker.spawn(guard::follow_key(self.security.clone(), access.clone(), self.stop.clone()));
+        self.tracker.spawn(ending.boxed());
+        self.tracker
+            .spawn(guard::follow_key(self.security.clone(), access.clone(), self.stop.clone()).boxed());
         Access(access)
     }
 
@@ -97,12 +99,15 @@ impl Serving {
         let service = self.guarded(access, self.routes.clone());
         let served = serve(incoming, service, API_FRAME_BYTES, self.stop.clone());
         let (stopped, path) = (self.stop.clone(), path.to_owned());
-        self.tracker.spawn(async move {
-            stopped.cancelled().await;
-            drain(served).await;
-            // Otherwise clients would find a master that does not run.
-            let _is_gone = fs::remove_file(path);
-        });
+        self.tracker.spawn(
+            async move {
+                stopped.cancelled().await;
+                drain(served).await;
+                // Otherwise clients would find a master that does not run.
+                let _is_gone = fs::remove_file(path);
+            }
+            .boxed(),
+        );
         Ok(())
     }
 
@@ -157,13 +162,16 @@ pub(super) fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(frame_bytes)
         .http2_max_header_list_size(HEADER_BYTES);
-    tokio::spawn(async move {
-        if let Err(error) =
-            server.serve_with_incoming_shutdown(service, incoming, stop.cancelled_owned()).await
-        {
-            tracing::error!(error = &error as &dyn std::error::Error, "a server ended with an error");
+    tokio::spawn(
+        async move {
+            if let Err(error) =
+                server.serve_with_incoming_shutdown(service, incoming, stop.cancelled_owned()).await
+            {
+                tracing::error!(error = &error as &dyn std::error::Error, "a server ended with an error");
+            }
         }
-    })
+        .boxed(),
+    )
 }
 
 /// Waits for the open calls of a stopping server, for at most [`DRAIN_WITHIN`].

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::{future::BoxFuture, future::join_all};
 use openraft::{async_runtime::watch::WatchReceiver as _, errors::Unreachable};
 use skein_common::Revision;
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
@@ -156,12 +156,14 @@ impl Inner {
 
     /// The digest of this master's state right after the last entry at which states are compared. `None` if that is not
     /// the entry at `revision`.
-    pub(crate) async fn state_digest(&self, revision: Revision) -> Option<u32> {
-        if !self.has_applied(revision).await {
-            return None;
-        }
-        let state = self.published.compared.take(revision)?;
-        tokio::task::spawn_blocking(move || digest(&state).ok()).await.ok()?
+    pub(crate) fn state_digest(&self, revision: Revision) -> BoxFuture<'_, Option<u32>> {
+        Box::pin(async move {
+            if !self.has_applied(revision).await {
+                return None;
+            }
+            let state = self.published.compared.take(revision)?;
+            tokio::task::spawn_blocking(move || digest(&state).ok()).await.ok()?
+        })
     }
 
     async fn has_applied(&self, revision: Revision) -> bool {

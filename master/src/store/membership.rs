@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use openraft::{
     ChangeMembers, Instant as _,
     async_runtime::watch::WatchReceiver as _,
@@ -100,39 +101,41 @@ impl Store {
         Ok(self.0.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone()))
     }
 
-    async fn change(&self, change: Change) -> Result<(), MembershipError> {
-        let mut patience = Instant::now() + LEADER_PATIENCE;
-        let mut delay = TRY_AGAIN;
-        let mut unknown = None;
-        loop {
-            let leader = self.0.leadership.borrow().leader_id;
-            let result = match leader {
-                Some(leader) if leader != self.0.identity.id() => {
-                    self.0.forward_change(leader, &change).await
-                }
-                Some(_) => self.0.change_here(change.clone()).await,
-                None => Err(MembershipError::NoLeader),
-            };
-            match result {
-                // The leader was lost during the change. Adding and removing can be repeated and continue where they
-                // stopped.
-                Err(MembershipError::Unknown(reason))
-                    if !matches!(change, Change::Lead(_))
-                        && (unknown.is_none() || Instant::now() < patience) =>
-                {
-                    if unknown.is_none() {
-                        patience = Instant::now() + ELECTION;
+    fn change(&self, change: Change) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move {
+            let mut patience = Instant::now() + LEADER_PATIENCE;
+            let mut delay = TRY_AGAIN;
+            let mut unknown = None;
+            loop {
+                let leader = self.0.leadership.borrow().leader_id;
+                let result = match leader {
+                    Some(leader) if leader != self.0.identity.id() => {
+                        self.0.forward_change(leader, &change).await
                     }
-                    unknown = Some(reason);
+                    Some(_) => self.0.change_here(change.clone()).await,
+                    None => Err(MembershipError::NoLeader),
+                };
+                match result {
+                    // The leader was lost during the change. Adding and removing can be repeated and continue where they
+                    // stopped.
+                    Err(MembershipError::Unknown(reason))
+                        if !matches!(change, Change::Lead(_))
+                            && (unknown.is_none() || Instant::now() < patience) =>
+                    {
+                        if unknown.is_none() {
+                            patience = Instant::now() + ELECTION;
+                        }
+                        unknown = Some(reason);
+                    }
+                    Err(MembershipError::NoLeader) if Instant::now() < patience => {}
+                    Err(MembershipError::NoLeader) => {
+                        return Err(unknown.map_or(MembershipError::NoLeader, MembershipError::Unknown));
+                    }
+                    result => return result,
                 }
-                Err(MembershipError::NoLeader) if Instant::now() < patience => {}
-                Err(MembershipError::NoLeader) => {
-                    return Err(unknown.map_or(MembershipError::NoLeader, MembershipError::Unknown));
-                }
-                result => return result,
+                self.0.wait_for_news(&mut delay, patience).await;
             }
-            self.0.wait_for_news(&mut delay, patience).await;
-        }
+        })
     }
 }
 
@@ -158,12 +161,14 @@ impl Inner {
     }
 
     /// Changes the members as the leader.
-    pub(crate) async fn change_here(&self, change: Change) -> Result<(), MembershipError> {
-        match change {
-            Change::Add(master) => self.add(master).await,
-            Change::Remove(name) => self.remove(&name).await,
-            Change::Lead(to) => self.hand_over(to.as_deref()).await,
-        }
+    pub(crate) fn change_here(&self, change: Change) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move {
+            match change {
+                Change::Add(master) => self.add(master).await,
+                Change::Remove(name) => self.remove(&name).await,
+                Change::Lead(to) => self.hand_over(to.as_deref()).await,
+            }
+        })
     }
 
     pub(super) fn members(&self) -> std::sync::Arc<StoredMembership> {

@@ -125,8 +125,10 @@ impl Store {
 
 impl Store {
     /// Resolves when this master has not seen `leader` lead for a whole lease.
-    pub async fn lost(&self, leader: u64) {
-        self.0.lost(leader).await;
+    pub fn lost(&self, leader: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.0.lost(leader).await;
+        })
     }
 }
 
@@ -143,14 +145,16 @@ impl Inner {
 
     /// Proposes a command that another master forwarded. It is validated again, because the version of that master may
     /// have other rules.
-    pub(crate) async fn propose_forwarded(&self, proposal: Proposal) -> Attempt {
-        match proposal.check(|kind| kind.check().and_then(|()| self.check_space(kind))) {
-            Ok(()) => self.propose_here(proposal).await,
-            // The command is in no log, so there is no revision to wait for.
-            Err(refused) => {
-                Attempt::Committed(Committed { revision: Revision::default(), outcome: Err(refused) })
+    pub(crate) fn propose_forwarded(&self, proposal: Proposal) -> BoxFuture<'_, Attempt> {
+        Box::pin(async move {
+            match proposal.check(|kind| kind.check().and_then(|()| self.check_space(kind))) {
+                Ok(()) => self.propose_here(proposal).await,
+                // The command is in no log, so there is no revision to wait for.
+                Err(refused) => {
+                    Attempt::Committed(Committed { revision: Revision::default(), outcome: Err(refused) })
+                }
             }
-        }
+        })
     }
 
     /// Refuses new work while the disk of this master is full.

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
 };
 
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
 use prost::bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -146,23 +146,25 @@ impl RaftServer {
         Status::unavailable(format!("this master is stopping: {fatal}"))
     }
 
-    async fn answer_vote(&self, request: Request<Bytes>, pre_vote: bool) -> Result<Bytes, Status> {
-        let candidate = self.admit(request.metadata())?;
-        let ask: AskVote = decode(Kind::Vote, request.get_ref())?;
-        if ask.is_for_standing() {
-            return encode(Kind::Voted, &self.standing());
-        }
-        self.refuse_removed(candidate)?;
-        if !self.store.0.admission.admits_candidate(ask.may_be_empty) {
-            return encode(Kind::Voted, &self.standing());
-        }
-        let raft = &self.store.0.raft;
-        let voted = if pre_vote { raft.pre_vote(ask.into()).await } else { raft.vote(ask.into()).await };
-        let voted = voted.map_err(|error| match error.into_fatal() {
-            Some(fatal) => self.fatal(&fatal),
-            None => Status::internal("the vote failed"),
-        })?;
-        encode(Kind::Voted, &Voted::from(voted))
+    fn answer_vote(&self, request: Request<Bytes>, pre_vote: bool) -> BoxFuture<'_, Result<Bytes, Status>> {
+        Box::pin(async move {
+            let candidate = self.admit(request.metadata())?;
+            let ask: AskVote = decode(Kind::Vote, request.get_ref())?;
+            if ask.is_for_standing() {
+                return encode(Kind::Voted, &self.standing());
+            }
+            self.refuse_removed(candidate)?;
+            if !self.store.0.admission.admits_candidate(ask.may_be_empty) {
+                return encode(Kind::Voted, &self.standing());
+            }
+            let raft = &self.store.0.raft;
+            let voted = if pre_vote { raft.pre_vote(ask.into()).await } else { raft.vote(ask.into()).await };
+            let voted = voted.map_err(|error| match error.into_fatal() {
+                Some(fatal) => self.fatal(&fatal),
+                None => Status::internal("the vote failed"),
+            })?;
+            encode(Kind::Voted, &Voted::from(voted))
+        })
     }
 }
 

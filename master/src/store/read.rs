@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::{
     ReadPolicy,
     errors::{LinearizableReadError, RaftError},
@@ -39,27 +40,29 @@ pub enum ReadError {
 
 impl Store {
     /// Waits until the local state is at least as new as everything that was acknowledged before the call.
-    pub async fn linearize(&self) -> Result<Revision, ReadError> {
-        let inner = &*self.0;
-        let patience = Instant::now() + LEADER_PATIENCE;
-        let mut delay = TRY_AGAIN;
-        let index = loop {
-            let asked = tokio::time::timeout_at(patience, inner.read_index()).await;
-            if let Ok(Some(index)) = asked {
-                break index;
+    pub fn linearize(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
+        Box::pin(async move {
+            let inner = &*self.0;
+            let patience = Instant::now() + LEADER_PATIENCE;
+            let mut delay = TRY_AGAIN;
+            let index = loop {
+                let asked = tokio::time::timeout_at(patience, inner.read_index()).await;
+                if let Ok(Some(index)) = asked {
+                    break index;
+                }
+                if Instant::now() >= patience {
+                    let leader = inner.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone());
+                    return Err(ReadError::NoLeader { leader });
+                }
+                inner.wait_for_news(&mut delay, patience).await;
+            };
+            match tokio::time::timeout(APPLY_PATIENCE, inner.applied(Revision(index))).await {
+                Ok(Some(revision)) => Ok(revision),
+                Ok(None) | Err(_) => {
+                    Err(ReadError::Lagging { applied: *inner.published.applied.borrow(), index })
+                }
             }
-            if Instant::now() >= patience {
-                let leader = inner.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone());
-                return Err(ReadError::NoLeader { leader });
-            }
-            inner.wait_for_news(&mut delay, patience).await;
-        };
-        match tokio::time::timeout(APPLY_PATIENCE, inner.applied(Revision(index))).await {
-            Ok(Some(revision)) => Ok(revision),
-            Ok(None) | Err(_) => {
-                Err(ReadError::Lagging { applied: *inner.published.applied.borrow(), index })
-            }
-        }
+        })
     }
 }
 
@@ -78,17 +81,19 @@ impl Inner {
     }
 
     /// Confirms with a quorum that this master leads; `None` if it does not lead, or cannot confirm it.
-    pub(crate) async fn read_index_here(&self) -> Option<u64> {
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(linearizer) => Some(linearizer.read_log_id().index()),
-            Err(RaftError::APIError(
-                LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_),
-            )) => None,
-            Err(RaftError::Fatal(fatal)) => {
-                self.check(&fatal);
-                None
+    pub(crate) fn read_index_here(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async move {
+            match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+                Ok(linearizer) => Some(linearizer.read_log_id().index()),
+                Err(RaftError::APIError(
+                    LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_),
+                )) => None,
+                Err(RaftError::Fatal(fatal)) => {
+                    self.check(&fatal);
+                    None
+                }
             }
-        }
+        })
     }
 
     /// Waits until this master has applied an entry; `None` if it is stopping.

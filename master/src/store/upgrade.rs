@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{future::BoxFuture, future::join_all};
 use skein_master_state::{Command, Level, command::required_level};
 use tokio::time::timeout;
 
@@ -67,13 +67,15 @@ impl Store {
     }
 
     /// Asks all members which version they run.
-    pub async fn versions(&self) -> Vec<MemberVersion> {
-        let members = self.status().members;
-        let asked = members.into_iter().map(async |member| {
-            let version = self.0.version_of(member.id).await;
-            MemberVersion { name: member.name, version }
-        });
-        join_all(asked).await
+    pub fn versions(&self) -> BoxFuture<'_, Vec<MemberVersion>> {
+        Box::pin(async move {
+            let members = self.status().members;
+            let asked = members.into_iter().map(async |member| {
+                let version = self.0.version_of(member.id).await;
+                MemberVersion { name: member.name, version }
+            });
+            join_all(asked).await
+        })
     }
 
     /// What has to happen before the cluster rises to the level of this master; `None` = it has risen.

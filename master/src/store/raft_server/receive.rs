@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use skein_master_state::ClusterState;
 use skein_proto::v1::{self, install_snapshot_request::Part};
@@ -40,47 +41,49 @@ impl Drop for Aside {
 
 impl RaftServer {
     /// Receives and installs a snapshot. Returns this master's vote.
-    pub(super) async fn receive(
+    pub(super) fn receive(
         &self,
         mut parts: Streaming<v1::InstallSnapshotRequest>,
-    ) -> Result<Vote, Status> {
-        if !self.store.0.admission.is_open() {
-            return Err(empty());
-        }
-        let Ok(_permit) = self.receiving.try_acquire() else {
-            return Err(Status::resource_exhausted("snapshots are being received already"));
-        };
-        let Some(Part::Begin(begin)) = next_part(&mut parts).await? else {
-            return Err(Status::invalid_argument("a snapshot starts with begin"));
-        };
-        let begin: SnapshotBegin = decode(Kind::SnapshotBegin, &begin)?;
-        let vote = Vote::from(begin.vote);
-        let meta = SnapshotMeta::try_from(begin.coverage)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.check(&vote, &meta)?;
-        let number = self.received.fetch_add(1, Ordering::Relaxed);
-        let aside = Aside(self.store.0.snapshots.receiving(number));
-        write_parts(&aside.0, begin.length, &mut parts).await?;
-        let path = aside.0.clone();
-        let read = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;
-        let (read_meta, state) = read
-            .map_err(|error| Status::internal(error.to_string()))?
-            .map_err(|error| Status::data_loss(error.to_string()))?;
-        if read_meta != meta {
-            return Err(Status::data_loss("the snapshot covers something else than was said"));
-        }
-        tracing::info!(
-            bytes = begin.length,
-            index = meta.last_log_id.map(|last| last.index),
-            "snapshot received"
-        );
-        if begin.replaces_state {
-            return self.replace_state(vote, &meta, state).await;
-        }
-        let file = SnapshotFile { path: aside.0.clone(), state: Some(Box::new(state)) };
-        let installed =
-            self.store.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
-        installed.map(|response| response.vote).map_err(|fatal| self.fatal(&fatal))
+    ) -> BoxFuture<'_, Result<Vote, Status>> {
+        Box::pin(async move {
+            if !self.store.0.admission.is_open() {
+                return Err(empty());
+            }
+            let Ok(_permit) = self.receiving.try_acquire() else {
+                return Err(Status::resource_exhausted("snapshots are being received already"));
+            };
+            let Some(Part::Begin(begin)) = next_part(&mut parts).await? else {
+                return Err(Status::invalid_argument("a snapshot starts with begin"));
+            };
+            let begin: SnapshotBegin = decode(Kind::SnapshotBegin, &begin)?;
+            let vote = Vote::from(begin.vote);
+            let meta = SnapshotMeta::try_from(begin.coverage)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+            self.check(&vote, &meta)?;
+            let number = self.received.fetch_add(1, Ordering::Relaxed);
+            let aside = Aside(self.store.0.snapshots.receiving(number));
+            write_parts(&aside.0, begin.length, &mut parts).await?;
+            let path = aside.0.clone();
+            let read = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;
+            let (read_meta, state) = read
+                .map_err(|error| Status::internal(error.to_string()))?
+                .map_err(|error| Status::data_loss(error.to_string()))?;
+            if read_meta != meta {
+                return Err(Status::data_loss("the snapshot covers something else than was said"));
+            }
+            tracing::info!(
+                bytes = begin.length,
+                index = meta.last_log_id.map(|last| last.index),
+                "snapshot received"
+            );
+            if begin.replaces_state {
+                return self.replace_state(vote, &meta, state).await;
+            }
+            let file = SnapshotFile { path: aside.0.clone(), state: Some(Box::new(state)) };
+            let installed =
+                self.store.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
+            installed.map(|response| response.vote).map_err(|fatal| self.fatal(&fatal))
+        })
     }
 
     /// Takes the state of the leader in place of this master's own. The log stays as it is.
