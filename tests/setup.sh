@@ -15,7 +15,7 @@
 #   tests/setup.sh alertmanager  the Alertmanager that is told in a test, unpacked there too
 #   tests/setup.sh prometheus  the Prometheus that scrapes a cluster in a test, unpacked there too
 #   tests/setup.sh faketime    the library that gives a test's programs another clock, unpacked there too
-#   tests/setup.sh clients     gRPC for Python and Go, for the examples of the API: from PyPI and from Debian's
+#   tests/setup.sh clients     gRPC for Python and Go, and buf, for the examples of the API: from PyPI and from Debian's
 #                               packages, unpacked there too
 #   tests/setup.sh packaging    what tests the packages: lintian, systemd, manual pages
 #   tests/setup.sh rivals       HAProxy, nginx and wrk, installed when root and told about when not; their
@@ -380,11 +380,11 @@ ensure_alertmanager() {
 # 19 MB; its pages are in packages of their own, which nobody needs to ask it questions.
 ensure_prometheus() { ensure_unpacked prometheus prometheus; }
 
-# The examples of the API run as users run them. PyPI has gRPC for Python.
+# The examples of the API run as users run them. PyPI has gRPC for Python, and buf.
 ensure_python_client() {
     local folder output
     folder="$(target_folder)/tools/python"
-    if "$folder/bin/python" -c 'import grpc_tools, grpc_status' >/dev/null 2>&1; then return 0; fi
+    if [ -x "$folder/bin/buf" ] && "$folder/bin/python" -c 'import grpc_tools, grpc_status' >/dev/null 2>&1; then return 0; fi
     if ! python3 -c 'import ensurepip, venv' >/dev/null 2>&1; then
         is_root || die "please install python3-venv"
         say "installing python3-venv"
@@ -394,7 +394,7 @@ ensure_python_client() {
     say "installing gRPC for Python into $folder"
     output="$(mktemp)"
     rm -rf "$folder" && mkdir -p "${folder%/*}"
-    if ! { python3 -m venv "$folder" && "$folder/bin/pip" install --disable-pip-version-check grpcio grpcio-status grpcio-tools; } >"$output" 2>&1; then
+    if ! { python3 -m venv "$folder" && "$folder/bin/pip" install --disable-pip-version-check grpcio grpcio-status grpcio-tools buf-bin; } >"$output" 2>&1; then
         tail -n 20 "$output" >&2
         rm -f "$output"
         die "gRPC for Python cannot be installed, see above"

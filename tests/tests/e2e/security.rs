@@ -289,8 +289,15 @@ async fn serves_standard_clients(cluster: &Deployment, masters: &[String], token
         let said = text(&known);
         ensure!(known.status.success() && said.contains("ALPN protocol: h2"), "{said}");
     }
+    let header = format!("authorization: Bearer {token}");
+    let buf = tools::unpacked("python/bin/buf", "clients")?;
+    let url = format!("https://{}/{GET_CALLER}", masters[2]);
+    let call = ["curl", "--protocol", "grpc", "--cacert", "ca.pem", &url];
+    let refused = run(cluster, &buf, &call, "").await?;
+    ensure!(text(&refused).contains("unauthenticated"), "{}", text(&refused));
+    let answer = run(cluster, &buf, &[&call[..], &["-H", &header]].concat(), "").await?;
+    ensure!(answer.status.success() && text(&answer).contains("\"robot\""), "{}", text(&answer));
     if let Ok(grpcurl) = tools::find("grpcurl", "clients") {
-        let header = format!("authorization: Bearer {token}");
         let words = ["-cacert", "ca.pem", "-H", &header, &masters[1], GET_CALLER];
         let answer = run(cluster, &grpcurl, &words, "").await?;
         ensure!(text(&answer).contains("\"name\": \"robot\""), "{}", text(&answer));
@@ -317,7 +324,8 @@ async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<()> 
             wait::expect(begun.exists(), || "no answer".to_owned())
         })
         .await?;
-        cluster.skein(&["cluster", "rotate-key"]).await?;
+        let rotation = cluster.skein(&["cluster", "rotate-key"]);
+        tokio::try_join!(rotation, serves_standard_clients(&cluster, &masters, &token))?;
         fs::remove_file(&begun)?;
         serves_standard_clients(&cluster, &masters, &token).await?;
         wait::until("the program goes on", LIMIT, async || {
