@@ -1,9 +1,8 @@
 //! Proposes the commands of concurrent callers together.
 //!
-//! Invariant: commands are proposed in their order of arrival. A command that arrives while no batch is in flight is
-//! proposed at once; those that arrive during a batch form the next one. There is no timer, so a single caller does not
-//! wait for others, and many callers share one append, one message to each follower and one fdatasync on each disk. The
-//! command of a caller that has gone is not proposed.
+//! Invariant: commands are proposed in their order of arrival, one batch at a time. A single caller never waits for
+//! others. Many callers share one append, one message to each follower and one fdatasync on each disk. The command of a
+//! caller that has gone is not proposed.
 //! Deliberately not here: the interpretation of the result (`propose.rs`).
 
 use std::time::Duration;
@@ -13,7 +12,10 @@ use openraft::{
     errors::{ClientWriteError, Fatal, RaftError},
     raft::WriteResponse,
 };
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, timeout_at},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{Leadership, propose::lost};
@@ -23,6 +25,12 @@ use crate::raft::{Proposal, Raft, TypeConfig};
 const BATCH_COMMANDS: usize = 1024;
 /// Maximum size of a batch: about one message to a follower.
 const BATCH_BYTES: usize = 2 << 20;
+/// How long after a batch the next one waits for callers that have just been answered.
+const RETURN_WITHIN: Duration = Duration::from_millis(2);
+/// Fewer concurrent callers are not worth waiting for.
+const FEWEST_AWAITED: usize = 4;
+/// From this size on, the fixed cost of a batch hardly matters.
+const MOST_AWAITED: usize = 32;
 
 pub(super) type Written =
     Result<WriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
@@ -75,8 +83,9 @@ impl Batcher {
     }
 
     async fn serve(&mut self) {
-        while let Some(first) = self.waiting.recv().await {
-            let (proposals, callers) = self.batch(first);
+        let mut answered = 0;
+        while let Some((proposals, callers)) = next_batch(&mut self.waiting, answered).await {
+            answered = callers.len();
             if callers.is_empty() {
                 continue;
             }
@@ -87,22 +96,36 @@ impl Batcher {
             }
         }
     }
+}
 
-    /// Collects the waiting commands, except those of callers that have given up.
-    fn batch(&mut self, first: Waiting) -> (Vec<Proposal>, Vec<oneshot::Sender<Written>>) {
-        let (mut proposals, mut callers) = (Vec::new(), Vec::new());
-        let (mut next, mut bytes) = (Some(first), 0);
-        while let Some(Waiting { proposal, answer }) = next {
-            if !answer.is_closed() {
-                bytes += proposal.bytes().len();
-                proposals.push(proposal);
-                callers.push(answer);
-            }
-            let full = bytes >= BATCH_BYTES || callers.len() == BATCH_COMMANDS;
-            next = if full { None } else { self.waiting.try_recv().ok() };
+/// Collects the next commands, directly after a batch with `answered` callers. `None` when no more can arrive.
+///
+/// Busy callers send their next command at once. If they were not awaited, they would split into two groups that take
+/// turns, and each command would wait for two commits.
+async fn next_batch(
+    waiting: &mut mpsc::UnboundedReceiver<Waiting>,
+    answered: usize,
+) -> Option<(Vec<Proposal>, Vec<oneshot::Sender<Written>>)> {
+    let concurrent = answered + waiting.len();
+    let awaited = if concurrent < FEWEST_AWAITED { 0 } else { concurrent.min(MOST_AWAITED) };
+    let deadline = Instant::now() + RETURN_WITHIN;
+    let (mut proposals, mut callers) = (Vec::new(), Vec::new());
+    let (mut next, mut bytes) = (Some(waiting.recv().await?), 0);
+    while let Some(Waiting { proposal, answer }) = next {
+        if !answer.is_closed() {
+            bytes += proposal.bytes().len();
+            proposals.push(proposal);
+            callers.push(answer);
         }
-        (proposals, callers)
+        next = if bytes >= BATCH_BYTES || callers.len() == BATCH_COMMANDS {
+            None
+        } else if callers.len() < awaited && Instant::now() < deadline {
+            timeout_at(deadline, waiting.recv()).await.ok().flatten()
+        } else {
+            waiting.try_recv().ok()
+        };
     }
+    Some((proposals, callers))
 }
 
 async fn write(raft: &Raft, proposals: Vec<Proposal>, callers: Vec<oneshot::Sender<Written>>) {
@@ -125,5 +148,37 @@ async fn write(raft: &Raft, proposals: Vec<Proposal>, callers: Vec<oneshot::Send
 fn refuse(callers: impl IntoIterator<Item = oneshot::Sender<Written>>, fatal: &Fatal<TypeConfig>) {
     for caller in callers {
         let _ = caller.send(Err(RaftError::Fatal(fatal.clone())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_master_state::{Command, CommandKind, command::Actor};
+    use tokio::time::sleep_until;
+
+    use super::*;
+
+    /// When the next batch is proposed and its size, if commands arrive at these milliseconds.
+    async fn proposed(answered: usize, arrivals: &[u64]) -> (u128, usize) {
+        let (sender, mut waiting) = mpsc::unbounded_channel();
+        let start = Instant::now();
+        for at in arrivals {
+            let (batches, at) = (Batches(sender.clone()), start + Duration::from_millis(*at));
+            let proposal = Proposal::encode(Command::by(Actor::User, CommandKind::StopRebalance)).unwrap();
+            tokio::spawn(async move {
+                sleep_until(at).await;
+                batches.write(proposal).await
+            });
+        }
+        let (proposals, _) = next_batch(&mut waiting, answered).await.unwrap();
+        (start.elapsed().as_millis(), proposals.len())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_callers_of_a_busy_cluster_wait_for_each_other() {
+        assert_eq!(proposed(1, &[0, 1]).await, (0, 1), "a single caller");
+        assert_eq!(proposed(4, &[0, 1, 1, 1, 2]).await, (1, 4), "all are back");
+        assert_eq!(proposed(4, &[0, 1, 9]).await, (2, 2), "two stay away");
+        assert_eq!(proposed(4, &[50, 51]).await, (50, 1), "the load has ended");
     }
 }

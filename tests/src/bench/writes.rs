@@ -104,7 +104,12 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
         let target = (clients > 1).then_some(Target::TimesBeside(1.5));
         table.add(format!("{clients} clients: writes"), skein.rate, Some(etcd.rate), target);
         table.add(format!("{clients} clients: p50"), skein.median, Some(etcd.median), None);
-        table.add(format!("{clients} clients: p99"), skein.slowest, Some(etcd.slowest), None);
+        table.add(
+            format!("{clients} clients: p99"),
+            skein.slowest,
+            Some(etcd.slowest),
+            target.and(Some(Target::AtMostTimesBeside(1.0))),
+        );
         table.add(format!("{clients} clients: CPU of a write"), skein.cpu, Some(etcd.cpu), None);
     }
     drop(etcd);
