@@ -18,20 +18,15 @@ use rustls::server::Acceptor;
 use skein_common::access::Digest;
 use skein_security::{certificate::key_digest, tls::ApiServer};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, BufReader, ReadBuf},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::mpsc,
     time::{sleep, timeout},
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::server::Connected;
 
-use crate::{
-    security::{HeldKey, Security},
-    write_coalescing::Gathered,
-};
+use crate::security::{HeldKey, Security};
 
 /// The first byte of a TLS connection. HTTP/2 begins with a `P`.
 const TLS_HANDSHAKE: u8 = 22;
@@ -42,11 +37,13 @@ const HANDSHAKES: usize = 512;
 const FORMER_KEY_ENDS_AFTER: Duration = Duration::from_secs(10);
 /// Connections that wait for the server to take them.
 const ACCEPTED: usize = 128;
+/// rustls reads 4 KiB at a time, which would be dozens of system calls for a batch of log entries.
+const READ_AHEAD: usize = 64 * 1024;
 /// Delay after an error such as too many open files.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Connections for tonic's server.
-pub type Incoming = ReceiverStream<io::Result<Gathered<Link>>>;
+/// Connections that wait to be served.
+pub type Incoming = mpsc::Receiver<Link>;
 
 /// The other end of a connection, as far as it was proved.
 #[derive(Debug, Clone)]
@@ -108,7 +105,7 @@ impl fmt::Debug for KeyEnd {
 #[derive(Debug)]
 enum Stream {
     Tcp(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<BufReader<TcpStream>>>),
     Unix(UnixStream),
 }
 
@@ -178,7 +175,7 @@ pub fn accept(listener: TcpListener, port: Port, security: Security, stop: Cance
                 // Dropped at once: the client may try again.
                 let Some(_turn) = handshakes.begin(address.ip()) else { return };
                 match timeout(HANDSHAKE_WITHIN, shake_hands(stream, address, port, &security)).await {
-                    Ok(Ok(link)) => drop(accepted.send(Ok(Gathered::new(link))).await),
+                    Ok(Ok(link)) => drop(accepted.send(link).await),
                     Ok(Err(error)) => {
                         tracing::debug!(%address, error = &error as &dyn std::error::Error, "handshake failed");
                     }
@@ -187,7 +184,7 @@ pub fn accept(listener: TcpListener, port: Port, security: Security, stop: Cance
             });
         }
     }));
-    ReceiverStream::new(incoming)
+    incoming
 }
 
 /// Accepts connections on the master's own socket until `stop`.
@@ -201,12 +198,12 @@ pub fn accept_local(listener: UnixListener, stop: CancellationToken) -> Incoming
                 continue;
             };
             let link = Link { stream: Stream::Unix(stream), peer: peer.clone(), key_end: None };
-            if accepted.send(Ok(Gathered::new(link))).await.is_err() {
+            if accepted.send(link).await.is_err() {
                 return;
             }
         }
     }));
-    ReceiverStream::new(incoming)
+    incoming
 }
 
 async fn shake_hands(
@@ -244,7 +241,9 @@ async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
 }
 
 /// The client's first message says which name it asks for, and this decides whether it is asked for a certificate.
-async fn for_clients(stream: TcpStream, api: &ApiServer) -> io::Result<TlsStream<TcpStream>> {
+async fn for_clients(stream: TcpStream, api: &ApiServer) -> io::Result<TlsStream<BufReader<TcpStream>>> {
+    // Every read bypasses a buffer of this size. There can be thousands of clients, and their messages are small.
+    let stream = BufReader::with_capacity(1, stream);
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let config = api.for_name(start.client_hello().server_name());
     start.into_stream(config).await
@@ -255,18 +254,18 @@ async fn for_clients(stream: TcpStream, api: &ApiServer) -> io::Result<TlsStream
 async fn for_masters(
     stream: TcpStream,
     security: &Security,
-) -> io::Result<(TlsStream<TcpStream>, CancellationToken)> {
+) -> io::Result<(TlsStream<BufReader<TcpStream>>, CancellationToken)> {
+    let stream = BufReader::with_capacity(READ_AHEAD, stream);
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let key = security.key_for_name(start.client_hello().server_name());
     let HeldKey { masters, replaced, .. } = key.ok_or(io::ErrorKind::PermissionDenied)?;
     Ok((start.into_stream(masters.server).await?, replaced))
 }
 
-impl Connected for Link {
-    type ConnectInfo = Peer;
-
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
+impl Link {
+    #[must_use]
+    pub const fn peer(&self) -> &Peer {
+        &self.peer
     }
 }
 

@@ -83,6 +83,13 @@ impl TokenText {
     pub fn digest(&self) -> Digest {
         digest(self.to_string().as_bytes())
     }
+
+    /// The [digest](Self::digest) of the token that comes with a call; `None` if the text is no token for the API. Each
+    /// token has only one spelling, so it need not be written again.
+    #[must_use]
+    pub fn digest_of_api_token(text: &str) -> Option<Digest> {
+        (text.parse::<Self>().ok()?.purpose == Purpose::Api).then(|| digest(text.trim().as_bytes()))
+    }
 }
 
 impl fmt::Display for TokenText {

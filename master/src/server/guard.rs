@@ -17,7 +17,7 @@ use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
 use skein_common::access::{Caller, Digest, Role};
 use skein_master_state::access::AccessState;
 use skein_proto::v1::Access;
-use skein_security::{Purpose, TokenText};
+use skein_security::TokenText;
 use tokio::{
     sync::{Semaphore, watch},
     time::timeout,
@@ -285,9 +285,7 @@ fn token(headers: &HeaderMap) -> Result<Option<Digest>, AccessError> {
         let (scheme, token) = value.trim().split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then_some(token)
     });
-    let token = text.and_then(|text| text.parse::<TokenText>().ok());
-    let token = token.filter(|token| token.purpose == Purpose::Api).ok_or(AccessError::InvalidToken)?;
-    Ok(Some(token.digest()))
+    text.and_then(TokenText::digest_of_api_token).map(Some).ok_or(AccessError::InvalidToken)
 }
 
 /// An answer that ends when its caller loses access.

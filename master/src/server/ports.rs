@@ -3,9 +3,14 @@
 //! Invariant: every call of the API passes the guard, on whichever of the three it arrives.
 //! Deliberately not here: which services there are (`server.rs`), handshakes (`listener.rs`).
 
-use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible, fs, io, os::unix::fs::PermissionsExt as _, path::Path, pin::pin, sync::Arc,
+    time::Duration,
+};
 
 use futures_util::FutureExt as _;
+use hyper::{Request, Response, body, server::conn::http2, service::Service};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use skein_master_state::access::AccessState;
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -14,19 +19,20 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::transport::Server;
+use tonic::body::Body;
 
 use super::{
     StartError,
     audit::Audit,
     guard::{self, Guard},
-    routes::{Handler, Routes},
+    routes::{Answer, Handler, Routes},
     status_codes,
 };
 use crate::{
-    listener::{self, Incoming, Port},
+    listener::{self, Incoming, Link, Peer, Port},
     security::Security,
     store::{RaftServer, Store},
+    write_coalescing::Gathered,
 };
 
 /// A peer that answers no pings for the sum of these two is disconnected.
@@ -121,7 +127,8 @@ impl Serving {
         let incoming = listener::accept(listener, Port::Cluster, self.security.clone(), stop.clone());
         let raft = RaftServer::service(self.store.clone());
         if !self.security.has_key() {
-            return serve(incoming, Routes::default().with(raft).into_handler(), CLUSTER_FRAME_BYTES, stop);
+            let raft = status_codes::corrected(Routes::default().with(raft).into_handler());
+            return serve(incoming, raft, CLUSTER_FRAME_BYTES, stop);
         }
         // Masters forward calls of their users over this port, where they can say for whom.
         let routes = self.routes.clone().with(raft);
@@ -148,30 +155,71 @@ pub(super) fn own_socket(path: &Path) -> Result<UnixListener, StartError> {
 }
 
 pub(super) fn serve(
-    incoming: Incoming,
+    mut incoming: Incoming,
     service: Handler,
     frame_bytes: u32,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let server = Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+    // tonic's server would wrap each call in layers that are not used here.
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.timer(TokioTimer::new())
+        .auto_date_header(false)
+        .keep_alive_interval(KEEPALIVE_EVERY)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS))
+        .max_pending_accept_reset_streams(PENDING_RESETS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(frame_bytes)
-        .http2_max_header_list_size(HEADER_BYTES);
-    tokio::spawn(
-        async move {
-            if let Err(error) =
-                server.serve_with_incoming_shutdown(service, incoming, stop.cancelled_owned()).await
-            {
-                tracing::error!(error = &error as &dyn std::error::Error, "a server ended with an error");
-            }
+        .max_header_list_size(HEADER_BYTES);
+    tokio::spawn(async move {
+        let connections = TaskTracker::new();
+        while let Some(Some(link)) = stop.run_until_cancelled(incoming.recv()).await {
+            connections
+                .spawn(serve_connection(http.clone(), link, service.clone(), stop.child_token()).boxed());
         }
-        .boxed(),
-    )
+        drop(incoming);
+        connections.close();
+        connections.wait().await;
+    })
+}
+
+/// Adds to each call of a connection what is known about its other end.
+struct CallsOfPeer {
+    peer: Peer,
+    service: Handler,
+}
+
+impl Service<Request<body::Incoming>> for CallsOfPeer {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn call(&self, mut request: Request<body::Incoming>) -> Answer {
+        request.extensions_mut().insert(self.peer.clone());
+        self.service.answer(request.map(Body::new))
+    }
+}
+
+/// After `stop`, takes no more calls and finishes the open ones.
+async fn serve_connection(
+    http: http2::Builder<TokioExecutor>,
+    link: Link,
+    service: Handler,
+    stop: CancellationToken,
+) {
+    let service = CallsOfPeer { peer: link.peer().clone(), service };
+    let mut connection = pin!(http.serve_connection(TokioIo::new(Gathered::new(link)), service));
+    let ended = match stop.run_until_cancelled(connection.as_mut()).await {
+        Some(ended) => ended,
+        None => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(error = &error as &dyn std::error::Error, "connection failed");
+    }
 }
 
 /// Waits for the open calls of a stopping server, for at most [`DRAIN_WITHIN`].

@@ -2,13 +2,7 @@
 //!
 //! tonic's own router is a web framework, which every build would compile and every call would go through.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    future::ready,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{collections::BTreeMap, convert::Infallible, future::ready, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use tonic::{
@@ -34,20 +28,6 @@ impl Handler {
 
     pub(super) fn answer(&self, request: Request<Body>) -> Answer {
         (self.0)(request)
-    }
-}
-
-impl Service<Request<Body>> for Handler {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Answer;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Answer {
-        self.answer(request)
     }
 }
 

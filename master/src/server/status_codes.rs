@@ -1,11 +1,11 @@
-//! Corrects answers that tonic gives instead of a service: missed deadlines, and requests above the size limit.
+//! Ends calls at their deadline, and corrects the answer that tonic gives to requests above the size limit.
 //!
 //! Invariant: clients get the codes that gRPC defines for these cases, DEADLINE_EXCEEDED and RESOURCE_EXHAUSTED. tonic
-//! answers CANCELLED and OUT_OF_RANGE, which retry policies treat differently.
+//! answers OUT_OF_RANGE, which retry policies treat differently.
 
-use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
+use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 use tonic::{
     Status,
     body::Body,
@@ -27,7 +27,7 @@ pub(super) fn corrected(services: Handler) -> Handler {
         let answer = services.answer(request);
         Box::pin(async move {
             let answer = match deadline {
-                Some(deadline) => before(deadline, answer).await,
+                Some(deadline) => timeout_at(deadline, answer).await.ok(),
                 None => Some(answer.await),
             };
             match answer {
@@ -52,21 +52,6 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
         "n" => Some(Duration::from_nanos(number)),
         _ => None,
     }
-}
-
-/// The answer, or `None` when the deadline passes first.
-async fn before<T>(deadline: Instant, answer: impl Future<Output = T>) -> Option<T> {
-    let (mut answer, mut over) = (pin!(answer), pin!(sleep_until(deadline)));
-    poll_fn(|context| {
-        if let Poll::Ready(answer) = answer.as_mut().poll(context) {
-            return Poll::Ready(Some(answer));
-        }
-        // tonic has its own timer for the same deadline around this one. Checking the clock as well makes this one
-        // decide even if tonic's timer wakes the task first.
-        let is_over = over.as_mut().poll(context).is_ready() || Instant::now() >= deadline;
-        if is_over { Poll::Ready(None) } else { Poll::Pending }
-    })
-    .await
 }
 
 fn with_right_code(answer: Response<Body>) -> Response<Body> {
