@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeMap, error::Error, future, mem, panic, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};
 use skein_master_planner::orchestrator::{self, Planned, Scope};
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
@@ -23,6 +24,8 @@ use crate::{
 const FULL_PASS_EVERY: Duration = Duration::from_secs(30);
 /// Delay after a plan that was not committed.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Shortest time between two passes that find nothing to do. Changes that arrive meanwhile share the next pass.
+const QUIET_PAUSE: Duration = Duration::from_millis(10);
 
 /// The leader's planner.
 #[derive(Debug)]
@@ -32,12 +35,20 @@ pub struct Planner {
     dirty: Scope,
     /// When the next full pass is due.
     wake_at: Instant,
+    /// The last pass found nothing to do.
+    is_quiet: bool,
 }
 
 impl Planner {
     #[must_use]
     pub fn new(store: Store, measurements: Measurements) -> Self {
-        Self { store, measurements, dirty: Scope::All, wake_at: Instant::now() + FULL_PASS_EVERY }
+        Self {
+            store,
+            measurements,
+            dirty: Scope::All,
+            wake_at: Instant::now() + FULL_PASS_EVERY,
+            is_quiet: false,
+        }
     }
 
     /// Runs until `stop`.
@@ -72,6 +83,10 @@ impl Planner {
                 () = sleep_until(self.wake_at) => self.dirty = Scope::All,
             }
         }
+        // A feed returns only so many at once.
+        while let Some(batches) = feed.next().now_or_never() {
+            self.mark(&batches?);
+        }
         Ok(())
     }
 
@@ -102,7 +117,12 @@ impl Planner {
             if is_cut && !planned.plan.is_empty() {
                 self.dirty = scope.clone();
             }
-            if !planned.plan.is_empty() && !self.commit(planned).await {
+            let was_quiet = mem::replace(&mut self.is_quiet, planned.plan.is_empty());
+            if self.is_quiet {
+                if was_quiet {
+                    sleep_until(began + QUIET_PAUSE).await;
+                }
+            } else if !self.commit(planned).await {
                 self.dirty = Scope::All;
                 sleep(RETRY_AFTER).await;
             }
