@@ -219,7 +219,7 @@ impl Write {
             authorization::authorize(&current_call::caller(), &state, &kind)?;
             drop(state);
             if self.validate_only {
-                return self.rehearse(store, kind).await;
+                return Box::pin(self.rehearse(store, kind)).await;
             }
             let mut renewal = 0;
             loop {
@@ -242,18 +242,13 @@ impl Write {
 
     fn command(&self, store: &Store, mut kind: CommandKind) -> Command {
         etag::renew(&store.snapshot(), &mut kind);
-        Command {
-            request: self.request.clone(),
-            at: store.now(),
-            actor: actor(&current_call::caller()),
-            kind,
-        }
+        Command { request: self.request.clone(), ..Command::by(actor(&current_call::caller()), kind) }
     }
 
     async fn rehearse(&self, store: &Store, kind: CommandKind) -> Result<Written, CallError> {
         kind.check()?;
         store.linearize().await?;
-        let command = store.fit_to_all(self.command(store, kind)).await?;
+        let command = store.fit_to_all(Command { at: store.now(), ..self.command(store, kind) }).await?;
         let mut state = ClusterState::clone(&store.snapshot());
         let revision = Revision(state.revision().0 + 1);
         let outcome = state.apply(revision, &command).outcome?;

@@ -18,7 +18,7 @@ use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{ApplyResponder, EntryResponder, RaftLogReader as _, RaftStateMachine},
 };
-use skein_common::Revision;
+use skein_common::{Revision, service::ServiceSpec};
 use skein_master_state::{ClusterState, Command, CommandKind, Level};
 use tokio::sync::watch;
 
@@ -141,7 +141,7 @@ impl StateMachine {
                 }
                 if !applied.changes.is_empty() {
                     let batch = ChangeBatch { revision: Revision(index), changes: applied.changes };
-                    pending.changes.push((batch, proposal.bytes().len()));
+                    pending.changes.push((batch, proposal.bytes().len() + omitted_bytes(&command.kind)));
                 }
                 Ok(Response(Some(applied.outcome)))
             }
@@ -205,6 +205,14 @@ impl StateMachine {
 
     fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() }
+    }
+}
+
+/// The memory that a command takes in addition to its entry, which lacks the default values of a spec.
+const fn omitted_bytes(kind: &CommandKind) -> usize {
+    match kind {
+        CommandKind::CreateService { .. } | CommandKind::UpdateService { .. } => size_of::<ServiceSpec>(),
+        _ => 0,
     }
 }
 

@@ -137,7 +137,8 @@ impl Inner {
         let leader = hint.or_else(|| self.leadership.borrow().leader_id);
         match leader {
             Some(leader) if leader == self.identity.id() => self.propose_here(proposal.clone()).await,
-            Some(leader) => self.forward(leader, proposal.bytes().clone()).await,
+            // Boxed, because it would make the future of every command several times as large.
+            Some(leader) => Box::pin(self.forward(leader, proposal.bytes().clone())).await,
             // The leadership of a newly elected leader may not be published yet. Asking openraft costs little.
             None => self.propose_here(proposal.clone()).await,
         }
@@ -172,6 +173,7 @@ impl Inner {
     /// Proposes to this master's own Raft instance, which refuses if it is not the leader.
     pub(crate) async fn propose_here(&self, proposal: Proposal) -> Attempt {
         let written = tokio::select! {
+            biased;
             written = self.batches.write(proposal) => written,
             () = self.lost(self.identity.id()) => {
                 return Attempt::Unknown { reason: "the leader lost its quorum".to_owned() };

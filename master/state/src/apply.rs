@@ -282,7 +282,8 @@ fn key(change: &Change) -> ChangeKey {
 
 /// If a command changes an object more than once, only its final state is reported.
 fn last_of_each(changes: Vec<Change>) -> Vec<Change> {
-    if changes.len() < 2 {
+    // Most commands change one object and add an event.
+    if matches!(changes.as_slice(), [] | [_] | [_, Change::Event(_)]) {
         return changes;
     }
     let mut seen = BTreeSet::new();

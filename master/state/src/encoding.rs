@@ -43,7 +43,11 @@ impl Command {
     /// # Errors
     /// Never for the commands of this version.
     pub fn to_bytes(&self) -> Result<Vec<u8>, encode::Error> {
-        rmp_serde::to_vec_named(self)
+        // Enough for most commands. The log keeps the bytes for a while, so what is not needed is given back.
+        let mut bytes = Vec::with_capacity(1024);
+        encode::write_named(&mut bytes, self)?;
+        bytes.shrink_to_fit();
+        Ok(bytes)
     }
 
     /// # Errors
