@@ -4,6 +4,7 @@
 //! converted with `From`. The specification is `proto/skein/v1/*.proto`.
 //! Deliberately not here: transport, retries, servers.
 
+mod codec;
 pub mod convert;
 mod protocols;
 

@@ -141,8 +141,29 @@ async fn status(app: &App) -> Result<(), Failure> {
         app.terminal.print(&headline(&status, &members))?;
         app.terminal.print(&unfinished_upgrade(&members))?;
         app.terminal.print(&differing_states(&members))?;
+        app.terminal.print(&leader_status(&members).and_then(round_trips).unwrap_or_default())?;
     }
     app.print_list(&members)
+}
+
+/// Shows how far the other masters are from the leader, and warns if the timeouts leave too little room for that.
+fn round_trips(leader: &GetStatusResponse) -> Option<String> {
+    let time = |wire: Option<prost_types::Duration>| Duration::try_from(wire?).ok();
+    let timeout = time(leader.election_timeout)?;
+    let trips = || leader.members.iter().filter_map(|member| Some((&member.name, time(member.round_trip)?)));
+    let needed = trips().map(|(_, trip)| trip * 3).max()?;
+    let each: Vec<_> =
+        trips().map(|(name, trip)| format!("{name} {:.1}ms", trip.as_secs_f64() * 1e3)).collect();
+    let advice = if needed > timeout {
+        let enough = needed.as_millis().next_multiple_of(100);
+        format!(
+            "the leader may change needlessly: start all masters with --election-timeout {enough}ms or more\n"
+        )
+    } else {
+        String::new()
+    };
+    let (each, timeout) = (each.join(", "), text::exact_duration(timeout));
+    Some(format!("round trips from the leader: {each}   election timeout {timeout}\n{advice}\n"))
 }
 
 fn headline(status: &GetStatusResponse, members: &[MemberView]) -> String {
@@ -352,6 +373,20 @@ mod tests {
         };
         let member = Member { name: name.to_owned(), role: MemberRole::Voter.into(), ..Default::default() };
         MemberView { member, answer: leader.map(status).ok_or_else(|| "unreachable".to_owned()) }
+    }
+
+    #[test]
+    fn slow_links_come_with_the_timeout_that_they_need() {
+        let wire = |ms| Duration::from_millis(ms).try_into().ok();
+        let shown = |ms| {
+            let far = Member { name: "m2".to_owned(), round_trip: wire(ms), ..Default::default() };
+            let members = vec![Member::default(), far];
+            round_trips(&GetStatusResponse { members, election_timeout: wire(600), ..Default::default() })
+                .unwrap()
+        };
+        assert_eq!(shown(180), "round trips from the leader: m2 180.0ms   election timeout 600ms\n\n");
+        assert!(shown(240).contains("--election-timeout 800ms or more"), "{}", shown(240));
+        assert_eq!(round_trips(&GetStatusResponse::default()), None);
     }
 
     #[test]

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use skein_common::{ServiceId, Timestamp, Violations, cluster::RebalanceGoal};
 use skein_master_planner::orchestrator::dry_run::{self, Move};
 use skein_master_state::{ClusterState, CommandKind};
-use skein_proto::v1::{self, cluster_service_server::ClusterService};
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{self, cluster_service_server::ClusterService},
+};
 use tonic::{Request, Response};
 
 use super::{Answer, Api, aside, decode, read, view, write::Checks};
@@ -22,6 +25,7 @@ impl ClusterService for Api {
             leader: status.leader.unwrap_or_default(),
             name: status.name,
             term: status.term,
+            election_timeout: Some(duration_to_wire(status.election_timeout)),
             last_log_index: status.last_log,
             applied_index: status.applied,
             snapshot_index: status.snapshot,

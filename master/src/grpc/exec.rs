@@ -94,10 +94,12 @@ impl ExecCalls {
                     Box::pin(begin(&self.store.snapshot(), &leader.exec, start, requests).await?)
                 }
             };
-            Ok(answers.inspect(move |_| {
-                // The permit is released when the stream ends.
-                let _held = &permit;
-            }).boxed())
+            Ok(answers
+                .inspect(move |_| {
+                    // The permit is released when the stream ends.
+                    let _held = &permit;
+                })
+                .boxed())
         })
     }
 }

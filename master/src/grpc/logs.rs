@@ -158,10 +158,12 @@ impl LogCalls {
                     Box::pin(start(&self.store, &leader.logs, request.into_inner())?)
                 }
             };
-            Ok(lines.inspect(move |_| {
-                // The permit is released when the stream ends.
-                let _held = &permit;
-            }).boxed())
+            Ok(lines
+                .inspect(move |_| {
+                    // The permit is released when the stream ends.
+                    let _held = &permit;
+                })
+                .boxed())
         })
     }
 }

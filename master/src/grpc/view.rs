@@ -18,7 +18,10 @@ use skein_master_state::{
     ClusterState,
     state::{Service, volume::SlotVolumes},
 };
-use skein_proto::{convert::timestamp_to_wire, v1};
+use skein_proto::{
+    convert::{duration_to_wire, timestamp_to_wire},
+    v1,
+};
 
 use crate::store::{Member, Role};
 
@@ -327,6 +330,7 @@ pub fn member(member: &Member, leader: Option<&str>) -> v1::Member {
         leader: leader == Some(member.name.as_str()),
         matched_index: member.matched,
         state_differs: member.state_differs,
+        round_trip: member.round_trip.map(duration_to_wire),
     }
 }
 

@@ -29,7 +29,7 @@ use openraft::{
 use prost::bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use skein_proto::v1;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
@@ -44,7 +44,9 @@ use super::{
 
 use crate::clock;
 
+mod commit_notices;
 pub mod peers;
+mod round_trip;
 
 /// A peer that answers no request for this long is given up, even if its connection still works.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,6 +134,7 @@ impl Connection {
         deadline: Duration,
         call: impl Future<Output = Result<tonic::Response<R>, Status>>,
     ) -> Result<R, Unreachable<TypeConfig>> {
+        let began = Instant::now();
         let answer = match tokio::time::timeout(deadline, call).await {
             Ok(answer) => answer,
             Err(_) => Err(Status::deadline_exceeded("no answer in time")),
@@ -139,6 +142,7 @@ impl Connection {
         let peer = self.peer()?;
         peer.observe(answer.as_ref().map(|_| ()));
         if let Ok(answer) = &answer {
+            peer.round_trip.record(began.elapsed());
             self.peers.read_clock(peer.id, answer.metadata());
         }
         answer.map(tonic::Response::into_inner).map_err(|status| unreachable(Reason(&status)))
@@ -165,6 +169,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();
             let (lane, receiver, peers) = (self.lane, peer.clone(), self.peers.clone());
+            let input = commit_notices::merged(input, |request| request.entries.len());
             let requests = stream::once(async { first }).chain(input).filter_map(move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
                 let mut append = Append::from(&request);

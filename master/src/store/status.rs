@@ -3,7 +3,7 @@
 //! Invariant: it is available at once, with or without a leader, from this master's own view.
 //! Deliberately not here: the health of agents.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 
@@ -29,6 +29,8 @@ pub struct Member {
     pub matched: Option<u64>,
     /// At the last comparison its state differed from that of the majority. Only the leader knows this.
     pub state_differs: bool,
+    /// How long it takes to answer a heartbeat. Only the leader knows this.
+    pub round_trip: Option<Duration>,
 }
 
 /// The control plane as one master sees it. Unknown indexes are zero.
@@ -40,6 +42,7 @@ pub struct ClusterStatus {
     /// The name of the leader.
     pub leader: Option<String>,
     pub term: u64,
+    pub election_timeout: Duration,
     /// Ordered by name.
     pub members: Vec<Member>,
     pub last_log: u64,
@@ -79,6 +82,7 @@ impl Store {
                 role: if voters.contains(id) { Role::Voter } else { Role::Learner },
                 matched: if *id == metrics.id { metrics.last_log_index } else { matched(*id) },
                 state_differs: differing.contains(&node.name),
+                round_trip: self.0.peers.round_trip(*id).filter(|_| leadership.is_self),
             })
             .collect();
         let waits_to_be_added = members.is_empty() && self.0.identity.formation().is_none();
@@ -91,6 +95,7 @@ impl Store {
             leader: leadership.leader.map(|leader| leader.name),
             // Not that of the metrics, which may be newer than the leader: a term has only one.
             term: leadership.term,
+            election_timeout: Duration::from_millis(self.0.timing.election_min_ms),
             members,
             last_log: metrics.last_log_index.unwrap_or(0),
             committed: index(metrics.local_committed),

@@ -154,6 +154,9 @@ async fn an_idle_leader_stays_although_the_others_are_far_away() {
     let mut leadership = cluster.store(0).leadership();
     let replaced = timeout(Duration::from_secs(10), leadership.wait_for(|seen| seen.term > term + 1)).await;
     assert!(replaced.is_err(), "the leader was replaced again and again");
+    let members = (0..3).flat_map(|node| cluster.store(node).status().members);
+    let round_trips: Vec<_> = members.filter_map(|member| member.round_trip).collect();
+    assert!(round_trips.len() == 2 && round_trips.iter().all(|trip| *trip > ONE_WAY), "{round_trips:?}");
     cluster.stop().await;
 }
 

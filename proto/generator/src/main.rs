@@ -36,7 +36,10 @@ fn generate(root: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     fs::write(out.join("skein.bin"), compiler.encode_file_descriptor_set())?;
     fs::write(out.join("access.rs"), access_table(&compiler.descriptor_pool())?)?;
     // Large and seldom there: every future that holds a spec would hold room for them.
-    let mut configured = tonic_prost_build::configure().out_dir(out).bytes(".skein.v1");
+    let mut configured = tonic_prost_build::configure()
+        .out_dir(out)
+        .codec_path("crate::codec::SmallBuffers")
+        .bytes(".skein.v1");
     for seldom in [
         "ContainerSpec.probes",
         "ContainerSpec.healthcheck",

@@ -28,6 +28,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
+use super::round_trip::RoundTrip;
 use crate::raft::{
     MemberNode, TypeConfig,
     codec::{self, AskVote, Kind, Voted},
@@ -123,6 +124,7 @@ pub struct Peer {
     empty: Arc<AtomicBool>,
     /// One past the last entry that the peer has acknowledged to this leader.
     acknowledged: Arc<AtomicU64>,
+    pub round_trip: RoundTrip,
 }
 
 /// The connections to each address of a master.
@@ -212,6 +214,12 @@ impl Peers {
         Ok(peer)
     }
 
+    /// How long this member takes to answer heartbeats.
+    #[must_use]
+    pub fn round_trip(&self, id: u64) -> Option<Duration> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&id)?.round_trip.average()
+    }
+
     /// Asks the master with this number at exactly this address how far its log is; `None` if it does not answer.
     pub async fn standing_at(&self, id: u64, node: &MemberNode) -> Option<LogStatus> {
         self.peer(id, node, None).ok()?.standing().await
@@ -236,6 +244,7 @@ impl Peers {
             reachable: Arc::new(AtomicBool::new(true)),
             empty: Arc::default(),
             acknowledged: Arc::default(),
+            round_trip: RoundTrip::default(),
         })
     }
 }

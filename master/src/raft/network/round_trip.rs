@@ -1,0 +1,42 @@
+//! Measures how long another master takes to answer.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+/// After this time without an answer, the round trip is unknown.
+const MAX_AGE: Duration = Duration::from_secs(10);
+
+/// A moving average in which each answer counts an eighth, as in TCP. All clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct RoundTrip(Arc<Mutex<Option<(Duration, Instant)>>>);
+
+impl RoundTrip {
+    pub fn record(&self, took: Duration) {
+        let average = self.average().map_or(took, |average| (average * 7 + took) / 8);
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((average, Instant::now()));
+    }
+
+    pub fn average(&self) -> Option<Duration> {
+        let (average, at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (at.elapsed() < MAX_AGE).then_some(average)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_slow_answer_counts_little_and_old_ones_nothing() {
+        let trip = RoundTrip::default();
+        trip.record(Duration::from_millis(10));
+        trip.record(Duration::from_millis(90));
+        assert_eq!(trip.average(), Some(Duration::from_millis(20)));
+        tokio::time::advance(MAX_AGE).await;
+        assert_eq!(trip.average(), None);
+    }
+}
