@@ -30,7 +30,8 @@ fi
 ulimit -n "$(ulimit -Hn)"
 
 packages=(-p skein-master -p skein-agent -p skein-cli -p skein-tests)
-"${CARGO:-cargo}" build --quiet ${CI:+--locked} --release "${packages[@]}" --bins
+programs=(--bin={skein-master,skein-agent,skein,bench,balance-peer,hollow})
+"${CARGO:-cargo}" build --quiet ${CI:+--locked} --release "${packages[@]}" "${programs[@]}"
 
 case " $* " in
     *" writes "*) tests/setup.sh etcd ;;
