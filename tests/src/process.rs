@@ -199,6 +199,21 @@ impl Process {
         self.ended().await
     }
 
+    /// Lets the process crash with SIGABRT, without a limit for the size of its core dump.
+    ///
+    /// # Errors
+    /// When it does not run, or this user may not raise the limit.
+    pub async fn crash(&mut self) -> Result<ExitStatus> {
+        let pid = self.pid().with_context(|| format!("{} runs", self.name))?;
+        let raised = Command::new("prlimit").args(["--core=unlimited", &format!("--pid={pid}")]).status();
+        if !raised.context("start prlimit")?.success() {
+            bail!("core dumps of {} cannot be allowed", self.name);
+        }
+        self.signal("ABRT")?;
+        self.was_killed = true;
+        self.ended().await
+    }
+
     /// Waits until the process ends by itself.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 
 use std::{
     fs, io,
+    os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     process::Output,
     sync::Arc,
@@ -236,6 +237,21 @@ async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
     .await?;
     cluster.skein_as("dana", &["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
+    cluster.finish(ENDING).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_locked_master_leaves_no_core_dump() -> Result<()> {
+    let mut cluster = start(1, 0).await?;
+    cluster.skein(&["cluster", "lock"]).await?;
+    let key = cluster.folder().join("m1/cluster.key");
+    wait::until("the key is locked", LIMIT, async || {
+        let text = fs::read_to_string(&key).map_err(|error| error.to_string())?;
+        wait::expect(text.contains("LOCKED"), || "it is in plain text".to_owned())
+    })
+    .await?;
+    let status = cluster.masters[0].process.crash().await?;
+    ensure!(status.signal().is_some() && !status.core_dumped(), "{status}");
     cluster.finish(ENDING).await
 }
 
