@@ -81,7 +81,7 @@ impl Caller {
     }
 }
 
-/// Implements all services of the API.
+/// Implements all services of the API. [`Shared`], because the future of every call holds it.
 pub type Api = Shared<ApiParts>;
 
 /// What every service of the API needs.

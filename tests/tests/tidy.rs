@@ -14,7 +14,7 @@ mod modules;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Folders and files to skip. In a worktree, `.git` is a file.
+/// Folders and files that are not written by hand. In a worktree, `.git` is a file.
 const SKIPPED: &[&str] = &["target", ".git", ".demo", "vendor", "generated"];
 /// Longer files are reported as a warning, and files above [`LONGEST_FILE_LINES`] as an error. Tests at the end do not
 /// count.

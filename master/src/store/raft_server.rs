@@ -65,6 +65,7 @@ impl RaftServer {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
+    /// For a store without a master around it, as in tests.
     /// Serves the cluster port until `stop`, then lets open calls finish, as those of a stopped store do.
     pub async fn serve(
         store: Store,
