@@ -326,9 +326,7 @@ fn wire<R: ContainerRuntime>(
             balancer = balancer.with_saved_endpoints(memory, last);
         }
         let fetch = fetch_certificates(certificates, keeper);
-        tracker.spawn(
-            balancer.with_certificates(fetch).with_sockets(sockets).run().instrument(span.clone()).boxed(),
-        );
+        tracker.spawn(balancer.with_certificates(fetch).with_sockets(sockets).run().instrument(span.clone()));
         way
     });
     if let Some(address) = config.metrics {

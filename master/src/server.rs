@@ -305,8 +305,7 @@ impl BoundMaster {
         tracker.spawn(leadership::announce(store.clone(), me, is_listed, stop_servers.clone()).boxed());
         tracker.spawn(security.clone().renew(stop_servers.clone()).boxed());
         if let Some(address) = self.config.metrics_address {
-            tracker
-                .spawn(serve_metrics(address, store.clone(), leader.clone(), stop_servers.clone()).boxed());
+            tracker.spawn(serve_metrics(address, store.clone(), leader.clone(), stop_servers.clone()));
         }
         let limits = &self.config.limits;
         let watches = Watches::new(
@@ -316,10 +315,9 @@ impl BoundMaster {
             tracker.clone(),
             stop_servers.clone(),
         );
-        let api =
-            Arc::new(Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups)));
+        let api = Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups));
         let (health, health_service) = tonic_health::server::health_reporter();
-        let routes = api_routes(&api, limits, health_service)?;
+        let routes = api_routes(&Arc::new(api), limits, health_service)?;
         tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
         let serving = Serving {
             routes,

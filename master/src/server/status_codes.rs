@@ -65,7 +65,6 @@ fn with_right_code(answer: Response<Body>) -> Response<Body> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::timeout_at;
     use tonic::codegen::http::HeaderValue;
 
     use super::*;
@@ -89,12 +88,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_deadline_is_noticed_before_a_timer_around_it() {
-        let deadline = Instant::now() + Duration::from_millis(50);
-        assert_eq!(before(deadline, async { 1 }).await, Some(1));
-        // An outer timer, as tonic has it.
-        let around = timeout_at(deadline, before(deadline, std::future::pending::<()>()));
-        assert_eq!(around.await, Ok(None));
-        assert_eq!(Instant::now(), deadline);
+    async fn a_call_ends_at_its_deadline() {
+        let silent = corrected(Handler::new(|_| Box::pin(std::future::pending())));
+        let request = hyper::Request::builder().header(TIMEOUT, "3S").body(Body::empty()).unwrap();
+        let began = Instant::now();
+        let Ok(answer) = silent.answer(request).await;
+        assert_eq!(began.elapsed(), Duration::from_secs(3));
+        assert_eq!(Status::from_header_map(answer.headers()).unwrap().code(), tonic::Code::DeadlineExceeded);
     }
 }
