@@ -14,6 +14,8 @@ use crate::{client::Client, spec::service, wait};
 
 /// Time between two writes.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Writes after the last change of the cluster, which show that it did no harm.
+pub const LAST_WRITES: usize = 10;
 
 /// A service without instances.
 #[derive(Debug)]
@@ -38,8 +40,11 @@ impl Writer {
         let stop = CancellationToken::new();
         let (stopped, user) = (stop.clone(), client.clone());
         let task = tokio::spawn(async move {
-            let mut writes = Vec::new();
-            while stopped.run_until_cancelled(wait::let_pass(PAUSE)).await.is_some() {
+            let (mut writes, mut left) = (Vec::new(), LAST_WRITES);
+            while left > 0 {
+                if stopped.run_until_cancelled(wait::let_pass(PAUSE)).await.is_none() {
+                    left -= 1;
+                }
                 let name = format!("{prefix}-{}", writes.len());
                 let outcome = create(&user, &name).await;
                 writes.push(Write { name, outcome });
@@ -49,7 +54,7 @@ impl Writer {
         Self { client, stop, task }
     }
 
-    /// Ends the work. Returns the number of acknowledged writes, and what went wrong.
+    /// Ends the work after [`LAST_WRITES`] more writes. Returns the number of acknowledged writes, and what went wrong.
     ///
     /// # Errors
     /// When the task has panicked.

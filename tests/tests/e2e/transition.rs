@@ -15,14 +15,12 @@ use skein_tests::{
     spec::service,
     traffic::{Shape, Traffic},
     wait,
-    writer::Writer,
+    writer::{LAST_WRITES, Writer},
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
 const PORT: u16 = 8092;
 const SHAPE: Shape = Shape { kept: 4, per_second: 100, fresh_per_second: 20 };
-/// Writes after a change that show that it does no harm.
-const ENOUGH: usize = 10;
 const KEY: &str = "cluster.key";
 /// Warnings that are correct while masters restart.
 const RESTARTS: &[&str] = &["master unreachable", "leadership was not handed on"];
@@ -67,7 +65,7 @@ async fn give_key(cluster: &mut Deployment, index: usize) -> Result<()> {
 async fn stop(writer: Writer) -> Result<()> {
     let (written, breaches) = writer.stop().await?;
     println!("{written} services written and read");
-    ensure!(breaches.is_empty() && written >= ENOUGH, "{written} written; {breaches:#?}");
+    ensure!(breaches.is_empty() && written >= LAST_WRITES, "{written} written; {breaches:#?}");
     Ok(())
 }
 
