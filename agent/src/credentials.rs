@@ -22,7 +22,7 @@ use skein_proto::{
     convert::timestamp_from_wire,
     v1::{self, join_service_client::JoinServiceClient},
 };
-use skein_security::{Trust, certificate::public_key, token::digest};
+use skein_security::{Trust, crypto::digest, key_pair::public_key};
 use skein_shell::clock::now;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status, transport::Channel};

@@ -10,7 +10,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use skein_common::{Timestamp, access::Digest};
-use skein_security::certificate::{new_key, public_key};
+use skein_security::key_pair::{new_key, public_key};
 use skein_shell::durable_file;
 
 const KEY: &str = "node.key";

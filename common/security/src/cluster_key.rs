@@ -13,16 +13,14 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ring::{
-    hkdf,
-    rand::{SecureRandom as _, SystemRandom},
-};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use skein_common::access::Digest;
 
 use crate::{
-    certificate, sealing,
-    token::{TokenText, digest},
+    authority,
+    crypto::{decrypt, derive, encrypt, random},
+    key_pair,
+    token::TokenText,
 };
 
 const SECRET: (&str, &str) = ("-----BEGIN SKEIN CLUSTER KEY-----", "-----END SKEIN CLUSTER KEY-----");
@@ -34,7 +32,7 @@ const LOCKED: (&str, &str) =
     ("-----BEGIN LOCKED SKEIN CLUSTER KEY-----", "-----END LOCKED SKEIN CLUSTER KEY-----");
 /// Before the pin in a locked file.
 const PIN: &str = "pin ";
-/// What the name of a secret is for [`sealing`]. No secret can have this name.
+/// The name under which a locked key is encrypted. No secret can have this name.
 const LOCKED_NAME: &str = "locked cluster key";
 /// Certificates that lead to former keys. Each adds half a kilobyte to every handshake, and clients follow at most six.
 const GENERATIONS: usize = 5;
@@ -78,7 +76,7 @@ impl ClusterKey {
     pub fn generate() -> Self {
         Self {
             secret: random(),
-            authority: certificate::new_key(),
+            authority: key_pair::new_key(),
             former: Vec::new(),
             former_secrets: Vec::new(),
         }
@@ -91,9 +89,9 @@ impl ClusterKey {
     #[must_use]
     pub fn successor(&self) -> Self {
         let mut new = Self::generate();
-        new.former.push(certificate::successor_certificate(self, &new));
+        new.former.push(authority::sign_successor(&self.authority, &new.authority));
         if self.former.is_empty() {
-            new.former.push(certificate::authority_certificate(self));
+            new.former.push(self.authority_certificate());
         }
         new.former.extend(self.former.iter().cloned());
         new.former.truncate(GENERATIONS);
@@ -161,7 +159,7 @@ impl ClusterKey {
     /// The content of a locked file, which only the unlock key opens.
     #[must_use]
     pub fn to_locked_text(&self, unlock: &TokenText) -> String {
-        let sealed = sealing::seal_with(&unlock.digest().0, LOCKED_NAME, self.to_text().as_bytes());
+        let sealed = encrypt(&unlock.digest().0, LOCKED_NAME, self.to_text().as_bytes());
         format!("{PIN}{}\n{}", self.pin(), block(LOCKED, &sealed))
     }
 
@@ -176,7 +174,7 @@ impl ClusterKey {
             Some((Digest(*pin), secret.try_into().ok()?))
         });
         let former_secrets = secrets.collect::<Option<_>>()?;
-        certificate::is_key(&authority).then_some(Self { secret, authority, former, former_secrets })
+        key_pair::is_key(&authority).then_some(Self { secret, authority, former, former_secrets })
     }
 
     pub(crate) const fn secret(&self) -> &[u8; 32] {
@@ -212,10 +210,20 @@ impl ClusterKey {
         self.authority.clone().into()
     }
 
+    pub(crate) fn authority_certificate(&self) -> CertificateDer<'static> {
+        authority::self_signed(&self.authority).into()
+    }
+
+    /// The certificate of the authority as a PEM file, for other programs.
+    #[must_use]
+    pub fn authority_pem(&self) -> String {
+        authority::self_signed(&self.authority).pem()
+    }
+
     /// Identifies the cluster's certificate authority: the SHA-256 of its public key.
     #[must_use]
     pub fn pin(&self) -> Digest {
-        digest(&certificate::public_key(&self.authority))
+        authority::pin(&self.authority)
     }
 
     /// Pins of the keys that this one replaced, the last one first.
@@ -244,7 +252,7 @@ impl LockedKey {
     /// Returns the cluster key; `None` if this is not its unlock key.
     #[must_use]
     pub fn open(&self, unlock: &TokenText) -> Option<ClusterKey> {
-        let text = sealing::open_with(&unlock.digest().0, LOCKED_NAME, &self.sealed)?;
+        let text = decrypt(&unlock.digest().0, LOCKED_NAME, &self.sealed)?;
         ClusterKey::parse(std::str::from_utf8(&text).ok()?)
     }
 }
@@ -269,30 +277,6 @@ fn blocks(text: &str, (begin, end): (&str, &str)) -> Option<Vec<Vec<u8>>> {
         STANDARD.decode(lines.split_ascii_whitespace().collect::<String>()).ok()
     });
     decoded.collect()
-}
-
-/// A key for one purpose out of a secret.
-pub(crate) fn derive(secret: &[u8; 32], purpose: &str, salt: &[u8]) -> [u8; 32] {
-    let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
-    let mut key = [0; 32];
-    let purpose = [purpose.as_bytes()];
-    let expanded = extracted.expand(&purpose, hkdf::HKDF_SHA256);
-    // 32 bytes are always available.
-    if expanded.and_then(|expanded| expanded.fill(&mut key)).is_err() {
-        unreachable!("HKDF-SHA256 gives up to 8,160 bytes");
-    }
-    key
-}
-
-/// Random bytes from the operating system.
-///
-/// # Panics
-/// If it has none: nothing could be kept secret then.
-#[must_use]
-pub fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    assert!(SystemRandom::new().fill(&mut bytes).is_ok(), "the operating system has no random numbers");
-    bytes
 }
 
 impl fmt::Debug for ClusterKey {

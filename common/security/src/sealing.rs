@@ -1,63 +1,25 @@
 //! Encrypts secrets for the replicated state.
 //!
-//! Invariant: each message is encrypted with a key of its own, derived from the cluster key and 16 random bytes, so no
-//! nonce can repeat. The name of a secret is authenticated: one secret cannot take the place of another.
+//! Invariant: the name of a secret is authenticated: one secret cannot take the place of another.
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use skein_common::access::Digest;
 
 use crate::{
     ClusterKey,
-    cluster_key::{derive, random},
-    token::digest,
+    crypto::{decrypt, digest, encrypt},
 };
-
-/// The first byte of the format: AES-256-GCM with a derived key.
-const FORMAT: u8 = 1;
-const SALT: usize = 16;
-
-fn key(secret: &[u8; 32], salt: &[u8]) -> Option<LessSafeKey> {
-    UnboundKey::new(&AES_256_GCM, &derive(secret, "sealing", salt)).ok().map(LessSafeKey::new)
-}
 
 /// Encrypts the content of the secret `name`.
 #[must_use]
 pub fn seal(cluster: &ClusterKey, name: &str, content: &[u8]) -> Vec<u8> {
-    seal_with(cluster.secret(), name, content)
-}
-
-/// Like [`seal`], with another secret than that of the cluster key.
-pub(crate) fn seal_with(secret: &[u8; 32], name: &str, content: &[u8]) -> Vec<u8> {
-    let salt: [u8; SALT] = random();
-    let mut sealed = content.to_vec();
-    let nonce = Nonce::assume_unique_for_key([0; 12]);
-    let encrypted = key(secret, &salt).is_some_and(|key| {
-        key.seal_in_place_append_tag(nonce, Aad::from(name.as_bytes()), &mut sealed).is_ok()
-    });
-    assert!(encrypted, "AES-256-GCM takes keys of 32 bytes and contents up to 64 GB");
-    [&[FORMAT], salt.as_slice(), &sealed].concat()
+    encrypt(cluster.secret(), name, content)
 }
 
 /// Decrypts the content of the secret `name`, also if a former cluster key sealed it. `None` if it was sealed with another
 /// key or for another name, or was damaged.
 #[must_use]
 pub fn open(cluster: &ClusterKey, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-    cluster.secrets().find_map(|secret| open_with(secret, name, sealed))
-}
-
-/// Like [`open`], with another secret than that of the cluster key.
-pub(crate) fn open_with(secret: &[u8; 32], name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-    let (format, rest) = sealed.split_first()?;
-    let (salt, sealed) = rest.split_at_checked(SALT)?;
-    if *format != FORMAT {
-        return None;
-    }
-    let mut content = sealed.to_vec();
-    let nonce = Nonce::assume_unique_for_key([0; 12]);
-    let length =
-        key(secret, salt)?.open_in_place(nonce, Aad::from(name.as_bytes()), &mut content).ok()?.len();
-    content.truncate(length);
-    Some(content)
+    cluster.secrets().find_map(|secret| decrypt(secret, name, sealed))
 }
 
 /// A hash of the content that only masters can compute. It tells whether two contents are equal, and cannot be used to

@@ -11,8 +11,8 @@ use std::{
 };
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    ServerConfig, SignatureScheme,
+    CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
+    RootCertStore, ServerConfig, SignatureScheme,
     client::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -36,7 +36,10 @@ const H2: &[u8] = b"h2";
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
-    Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
+    let mut provider = CryptoProvider { kx_groups, ..ring::default_provider() };
+    // AES-128 is as strong as these key exchanges, and faster than rustls' first choice, AES-256.
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
 
 /// The settings of a master's API port.
@@ -344,7 +347,7 @@ mod tests {
     use rustls::{ClientConnection, ServerConnection};
 
     use super::*;
-    use crate::certificate::{new_key, public_key};
+    use crate::key_pair::{new_key, public_key};
 
     /// Runs a handshake, and returns the key that the client presented.
     fn handshake(
@@ -394,7 +397,7 @@ mod tests {
         let asked = server.for_name(Some(NODES_NAME));
         assert_eq!(
             handshake(&asked, &agent, server_name(true)),
-            Ok(Some(crate::token::digest(&public_key(&node))))
+            Ok(Some(crate::crypto::digest(&public_key(&node))))
         );
         let user = Arc::new(client_of(key.pin()).unwrap());
         assert_eq!(handshake(&server.for_name(None), &user, server_name(false)), Ok(None));

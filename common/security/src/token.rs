@@ -9,20 +9,11 @@ use std::{fmt, str::FromStr};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use skein_common::access::Digest;
 
-use crate::cluster_key::random;
+use crate::crypto::{digest, random};
 
 const SECRET: usize = 20;
 const PIN: usize = 32;
 const CHECKSUM: usize = 4;
-
-/// SHA-256.
-#[must_use]
-pub fn digest(bytes: &[u8]) -> Digest {
-    let hash = ring::digest::digest(&ring::digest::SHA256, bytes);
-    let mut digest = Digest([0; 32]);
-    digest.0.copy_from_slice(hash.as_ref());
-    digest
-}
 
 /// What a token is for, which its prefix shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use skein_common::{ClusterId, Revision, Timestamp, access::Digest};
 use skein_master_state::ClusterState;
-use skein_security::{ClusterKey, cluster_key::random};
+use skein_security::{ClusterKey, crypto::random};
 
 use crate::cipher::{Cipher, FileKey, TAG};
 

@@ -14,7 +14,7 @@ use skein_proto::{
     convert::{duration_from_wire, timestamp_to_wire},
     v1::{self, access_service_server::AccessService},
 };
-use skein_security::{ClusterKey, Purpose, TokenText, certificate};
+use skein_security::{ClusterKey, Purpose, TokenText};
 use tokio::time::timeout;
 use tonic::{Request, Response, transport::Endpoint};
 
@@ -100,7 +100,7 @@ impl AccessService for Api {
         &self,
         _request: Request<v1::GetAuthorityRequest>,
     ) -> Answer<v1::GetAuthorityResponse> {
-        let certificate = certificate::authority_pem(self.cluster_key()?.as_ref());
+        let certificate = self.cluster_key()?.authority_pem();
         Ok(Response::new(v1::GetAuthorityResponse { certificate }))
     }
 

@@ -18,8 +18,8 @@ use skein_proto::v1::{
 };
 use skein_security::{
     ClusterKey, TokenText, Trust,
-    certificate::new_key,
     cluster_key::{ClusterKeyError, LockedKey},
+    key_pair::new_key,
     sealing,
     tls::Masters,
 };

@@ -18,8 +18,8 @@ use skein_proto::v1::{
 };
 use skein_security::{
     ClusterKey, TokenText, Trust,
-    certificate::{new_key, public_key},
-    token::digest,
+    crypto::digest,
+    key_pair::{new_key, public_key},
 };
 use tempfile::TempDir;
 use tokio_stream::StreamExt as _;

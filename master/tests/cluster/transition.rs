@@ -5,7 +5,7 @@ use skein_proto::v1::{
     self, access_service_client::AccessServiceClient, cluster_service_client::ClusterServiceClient,
     join_service_client::JoinServiceClient, session_response::Message,
 };
-use skein_security::{ClusterKey, Trust, certificate::new_key};
+use skein_security::{ClusterKey, Trust, key_pair::new_key};
 use tonic::{Code, Status, transport::Endpoint};
 
 use crate::{

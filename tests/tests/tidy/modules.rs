@@ -14,6 +14,7 @@ const CRATES: &[&str] = &[
     "agent/balancer",
     "agent/core",
     "common",
+    "common/security",
     "common/shell",
     "master",
     "master/autoscaler",

@@ -1,0 +1,63 @@
+//! The cluster's certificate authority, given by its private key (PKCS #8).
+//!
+//! Invariant: its certificate follows from its key, so each master makes it for itself, and all are equal except for
+//! their signatures.
+//! Deliberately not here: the certificates of masters and nodes (`certificate.rs`).
+
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    date_time_ymd,
+};
+use rustls::pki_types::CertificateDer;
+use skein_common::access::Digest;
+
+use crate::{
+    crypto::digest,
+    key_pair::{self, IMPOSSIBLE},
+};
+
+/// Identifies an authority: the SHA-256 of its public key.
+pub(crate) fn pin(key: &[u8]) -> Digest {
+    digest(&key_pair::public_key(key))
+}
+
+/// What all certificates have.
+pub(crate) fn named(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params
+}
+
+fn described(key: &[u8]) -> Option<(CertificateParams, KeyPair)> {
+    let mut params = named(&format!("Skein cluster {}", pin(key).short()));
+    // Without a limit on the length of the path: openssl refuses a chain with a limit of zero when keys are exchanged.
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages.extend([KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign]);
+    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2120, 1, 1));
+    Some((params, key_pair::parse(key)?))
+}
+
+/// The authority's own certificate.
+pub(crate) fn self_signed(key: &[u8]) -> Certificate {
+    let made = described(key).and_then(|(params, key)| params.self_signed(&key).ok());
+    let Some(certificate) = made else { unreachable!("{IMPOSSIBLE}") };
+    certificate
+}
+
+/// Signs a certificate for `subject`.
+pub(crate) fn sign(key: &[u8], mut params: CertificateParams, subject: &[u8]) -> CertificateDer<'static> {
+    params.use_authority_key_identifier_extension = true;
+    let made = described(key).zip(key_pair::parse(subject)).and_then(|((issuer, signer), subject)| {
+        params.signed_by(&subject, &Issuer::new(issuer, signer)).ok()
+    });
+    let Some(certificate) = made else { unreachable!("{IMPOSSIBLE}") };
+    certificate.into()
+}
+
+/// The certificate with which an authority confirms the one that replaces it. Clients that know the cluster by the
+/// former key accept the new one by it.
+pub(crate) fn sign_successor(former: &[u8], new: &[u8]) -> CertificateDer<'static> {
+    let Some((params, _)) = described(new) else { unreachable!("{IMPOSSIBLE}") };
+    sign(former, params, new)
+}
