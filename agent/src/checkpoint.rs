@@ -2,7 +2,7 @@
 //!
 //! Invariant: the file is whole or absent (`durable_file`). An invalid file is set aside, and the agent starts from
 //! what the engine shows, so no container stops because of it.
-//! Deliberately not here: when to write (`worker/journal`).
+//! Deliberately not here: when to write (`worker/checkpoint_writes`).
 
 use std::{
     fs, io,

@@ -23,8 +23,8 @@ use tokio::{sync::watch, task, time::timeout};
 
 use crate::{
     connection::{Connection, Master, connect},
-    memory_folder::{MemoryFolder, MemoryFolderError},
     runtime::{FileMount, RegistryLogin},
+    secrets_folder::{MemoryFolder, MemoryFolderError},
 };
 
 const FOLDER: &str = "configs";

@@ -9,8 +9,8 @@ use skein_agent::{
     agent::Agent,
     config::{Config, Task},
     identity::Identity,
-    memory_folder::MemoryFolder,
     names,
+    secrets_folder::MemoryFolder,
 };
 use skein_agent_balancer::SocketStore;
 use skein_shell::{

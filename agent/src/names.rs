@@ -4,7 +4,7 @@
 //! offers neither and logs this once, and containers keep the engine's resolvers.
 //! Deliberately not here: what a name resolves to (`agent/core`, `names`), traffic (`agent/balancer`).
 
-mod askers;
+mod container_addresses;
 mod forward;
 mod server;
 mod wire;
@@ -19,7 +19,7 @@ use skein_agent_balancer::{ListeningPart, Loopback, ServiceNames, SocketStore};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::askers::{Addresses, Askers};
+pub(crate) use self::container_addresses::{Addresses, Askers};
 use self::server::Server;
 use crate::runtime::{ContainerRuntime, Resolver};
 

@@ -6,10 +6,10 @@
 //! container as it is.
 //! Deliberately not here: decisions (`agent/core`), streams to masters (`session`).
 
+mod checkpoint_writes;
 mod engine_watch;
-mod holdings;
-mod journal;
-mod news_log;
+mod held_instances;
+mod instance_log;
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -27,10 +27,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::{
+    checkpoint_writes::Journal,
     engine_watch::{EngineWatch, Sight},
-    holdings::Publisher,
-    journal::Journal,
-    news_log::NewsLog,
+    held_instances::Publisher,
+    instance_log::NewsLog,
 };
 use crate::{
     clock::Clock,

@@ -38,8 +38,8 @@ mod routes;
 mod scalar;
 mod schedule;
 mod service;
-mod template;
-mod variables;
+mod substitute_variables;
+mod variable_values;
 mod volumes;
 mod yaml;
 
@@ -62,7 +62,7 @@ pub use roles::Roles;
 use configs_and_secrets::Configs;
 use diagnostic::Report;
 use field::Field;
-use variables::Variables;
+use variable_values::Variables;
 use yaml::Node;
 
 /// Service label that names the stack of a service.

@@ -11,7 +11,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{compact::is_left_out, constraint::Constraint};
+use crate::{constraint::Constraint, omit_defaults::is_left_out};
 
 pub use self::device::{DeviceShare, GenericRequest, GenericResource, WHOLE_MILLIS};
 

@@ -56,7 +56,7 @@ pub use self::update::{
     UpdatePolicy,
 };
 pub use crate::placement::PlacementPolicy;
-use crate::{Resources, compact::is_left_out, config::ConfigMount};
+use crate::{Resources, config::ConfigMount, omit_defaults::is_left_out};
 
 /// Time from SIGTERM to SIGKILL when the spec sets none (the default of Docker and Swarm).
 pub const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);

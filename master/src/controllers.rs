@@ -7,10 +7,10 @@
 pub mod alerts;
 pub mod autoscaler;
 pub mod backups;
-pub mod comparison;
 pub mod liveness;
 pub mod observer;
 pub mod planner;
 pub mod pools;
 pub mod sources;
+pub mod state_comparison;
 pub mod upgrade;

@@ -24,11 +24,11 @@ use crate::{
     controllers::{
         alerts::{self, LeaderAlerts},
         autoscaler::{self, LeaderAutoscaling},
-        backups, comparison, liveness,
+        backups, liveness,
         observer::Observer,
         planner::Planner,
         pools::{LeaderPools, Pools},
-        sources, upgrade,
+        sources, state_comparison, upgrade,
     },
     join_tokens::JoinTokens,
     measurements::Measurements,
@@ -312,7 +312,7 @@ fn start_controllers(config: &LeaderConfig, services: &Shared<LeaderServices>) {
     tasks.spawn_vital("backups", |stop| backups::run(store.clone(), backups, stop));
     tasks.spawn_vital("recorder", |stop| recorder::run(metrics.clone(), stop));
     tasks.spawn_vital("upgrade", |stop| upgrade::run(store.clone(), stop));
-    tasks.spawn_vital("comparison", |stop| comparison::run(store.clone(), stop));
+    tasks.spawn_vital("comparison", |stop| state_comparison::run(store.clone(), stop));
     if store.snapshot().recovery().is_none() {
         return start_deciding_controllers(config, services);
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a peer that is slow in its handshake delays no other one, and no client can keep others out with
 //! handshakes that it does not finish.
-//! Deliberately not here: what a caller may do (`server/guard.rs`).
+//! Deliberately not here: what a caller may do (`server/access_check.rs`).
 
 use std::{
     collections::HashMap,

@@ -13,10 +13,9 @@ use std::{
 
 use prost::bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use skein_common::{Timestamp, compact::compactly};
+use skein_common::{Timestamp, omit_defaults::compactly};
 use skein_master_state::{Command, CommandKind, Outcome, Rejection};
 
-pub mod admission;
 pub mod codec;
 pub mod digest;
 pub mod fatal;
@@ -31,6 +30,7 @@ pub mod recover;
 pub mod snapshot;
 pub mod state_machine;
 pub mod version;
+pub mod voting_without_data;
 
 openraft::declare_raft_types!(
     /// `leader_id_std`, not openraft's default: standard Raft with at most one leader in a term.

@@ -3,7 +3,7 @@
 //! Invariant: a cluster without a cluster key speaks plain text and trusts everybody who reaches its ports, as clusters
 //! did before there were keys. Everything else follows from the key. The replicated state says which key is the present
 //! one; a master holds a new key before the state names it.
-//! Deliberately not here: accepting connections (`listener.rs`), the decision about a call (`server/guard.rs`).
+//! Deliberately not here: accepting connections (`listener.rs`), the decision about a call (`server/access_check.rs`).
 
 mod key_files;
 mod key_ring;

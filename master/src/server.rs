@@ -4,8 +4,8 @@
 //! the data folder can be opened again. The limits of both ports are set here.
 //! Deliberately not here: flags and files (`config.rs`), signals (`main.rs`).
 
+mod access_check;
 mod audit;
-mod guard;
 mod health;
 pub mod joining;
 mod locked;

@@ -7,7 +7,7 @@
 pub mod dispatcher;
 pub mod drains;
 pub mod endpoints;
-pub mod holdings;
+pub mod held_instances;
 mod protocol;
 pub mod registry;
 pub mod session;
@@ -31,7 +31,7 @@ use crate::{
 };
 use drains::DrainProgress;
 use endpoints::EndpointVersions;
-use holdings::Holdings;
+use held_instances::Holdings;
 use registry::Registry;
 use session::End;
 

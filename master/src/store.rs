@@ -23,12 +23,12 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::raft::{
     Raft,
-    admission::Admission,
     identity::{Identity, IdentityError},
     log_store::{Closed, LogReader, LogStore, OpenLogError},
     network::{Network, peers::Peers},
     snapshot::{SnapshotError, SnapshotFolder},
     state_machine::{Published, StateMachine},
+    voting_without_data::Admission,
 };
 use crate::{
     clock::{self, ClusterClock},
@@ -38,7 +38,6 @@ use crate::{
 
 mod batch;
 mod compaction;
-mod comparison;
 mod disk_space;
 mod formation;
 mod leadership;
@@ -46,11 +45,11 @@ mod membership;
 mod propose;
 mod raft_server;
 mod read;
+mod state_comparison;
 mod status;
 mod upgrade;
 mod votes;
 
-pub use comparison::{Comparison, ReplaceStateError};
 use disk_space::DiskSpace;
 pub(crate) use leadership::LastHeard;
 pub use leadership::{Leadership, leaderless};
@@ -60,6 +59,7 @@ pub use propose::ProposeError;
 pub(crate) use propose::{Attempt, LEADER_PATIENCE};
 pub use raft_server::RaftServer;
 pub use read::ReadError;
+pub use state_comparison::{Comparison, ReplaceStateError};
 pub use status::{ClusterStatus, Member, Role};
 pub use upgrade::{MemberVersion, Obstacle};
 

@@ -3,8 +3,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
-#[path = "raft_store/comparison.rs"]
-mod comparison;
 #[path = "raft_store/faults.rs"]
 mod faults;
 #[path = "raft_store/gate.rs"]
@@ -13,6 +11,8 @@ mod gate;
 mod harness;
 #[path = "raft_store/recover.rs"]
 mod recover;
+#[path = "raft_store/state_comparison.rs"]
+mod state_comparison;
 #[path = "raft_store/strangers.rs"]
 mod strangers;
 

@@ -26,7 +26,7 @@ mod http;
 mod idle_connections;
 mod load_meter;
 mod local_executor;
-mod loopback;
+mod loopback_addresses;
 mod port_listeners;
 mod proxy_header;
 mod request_body;
@@ -48,7 +48,7 @@ pub use self::{
     certificates::FetchCertificate,
     file_descriptors::MeasuredDescriptors,
     load_meter::{LoadMeter, MeasuredPort},
-    loopback::{Loopback, machine_addresses},
+    loopback_addresses::{Loopback, machine_addresses},
     saved_endpoints::SavedEndpoints,
     service_names::ServiceNames,
     service_port::MeasuredInstance,

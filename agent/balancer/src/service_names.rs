@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use skein_agent_core::names::Zone;
 
-use super::loopback::Loopback;
+use super::loopback_addresses::Loopback;
 
 #[derive(Debug, Clone)]
 pub struct ServiceNames {

@@ -14,7 +14,7 @@ pub mod endpoints;
 pub mod engine_view;
 #[cfg(test)]
 mod fuzz;
-pub mod holdings;
+pub mod held_instances;
 pub mod image;
 pub mod image_cleanup;
 pub mod interruption;
@@ -34,7 +34,7 @@ pub use container::{ContainerStatus, Health, RuntimeError, SeenContainer};
 pub use ended_instances::EndedInstances;
 pub use endpoints::EndpointTable;
 pub use engine_view::{ContainerCheck, ContainerList, Sequence};
-pub use holdings::Holdings;
+pub use held_instances::Holdings;
 pub use interruption::Interruption;
 pub use probe::{ProbeOutcome, ProbeResult, ProbeRun};
 pub use reconcile::{Checkpoint, NodeState, Plan};

@@ -8,8 +8,8 @@ use super::{
     Input,
     diagnostic::Report,
     field::Field,
-    merge, template,
-    variables::Variables,
+    merge, substitute_variables,
+    variable_values::Variables,
     yaml::{self, Dialect, Node, Value},
 };
 
@@ -59,7 +59,7 @@ fn substitute(
 ) {
     match &mut node.value {
         Value::Scalar(scalar) if scalar.text.contains('$') => {
-            match template::substitute(&scalar.text, &|name| variables.take(name).cloned()) {
+            match substitute_variables::substitute(&scalar.text, &|name| variables.take(name).cloned()) {
                 Ok(done) => {
                     for name in &done.unset {
                         variables.miss(node.at, name);

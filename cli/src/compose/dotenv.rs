@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::template;
+use super::substitute_variables;
 
 /// A line that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +78,9 @@ fn statement<'t>(
     let value = value.trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
     let substitute = |template: &str| {
         let lookup = |name: &str| outer.get(name).or_else(|| known.get(name)).cloned();
-        template::substitute(template, &lookup).map(|done| done.text).map_err(|error| error.to_string())
+        substitute_variables::substitute(template, &lookup)
+            .map(|done| done.text)
+            .map_err(|error| error.to_string())
     };
     let Some(quote) = value.chars().next().filter(|first| ['"', '\''].contains(first)) else {
         let (line, rest) = value.split_at(value.find('\n').unwrap_or(value.len()));

@@ -14,7 +14,7 @@ use super::{
     dotenv, encoding,
     field::{Field, Section},
     keys,
-    variables::Variables,
+    variable_values::Variables,
     yaml::Value,
 };
 

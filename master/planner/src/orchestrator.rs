@@ -16,10 +16,10 @@ mod history;
 mod job;
 pub mod readiness;
 mod rebalance;
-mod retry_filter;
+mod retry_pending;
 mod rollout;
 mod rollout_outcome;
-mod schedule;
+mod scheduled_jobs;
 mod scope;
 mod slots;
 mod stranded;
@@ -90,7 +90,7 @@ fn plan_service<'a>(draft: &mut Draft<'a>, service: &'a Service) {
         return;
     }
     draft.assign_address(service);
-    schedule::advance(draft, service);
+    scheduled_jobs::advance(draft, service);
     if service.spec.schedule.is_some() {
         return;
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: requests are signed with the keys of the settings. No other service is asked for keys, such as the metadata
 //! address of a cloud. Every call ends within a time that follows from its size.
-//! Deliberately not here: connections (`http.rs`), and which backups are deleted (`stored.rs`).
+//! Deliberately not here: connections (`http_client.rs`), and which backups are deleted (`stored.rs`).
 
 mod error;
 mod settings;

@@ -18,7 +18,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, decode, proxy::Answerer, read, view, write::Checks};
+use super::{Answer, Api, decode, forward_to_leader::Answerer, read, view, write::Checks};
 use crate::{clock, controllers::alerts::LeaderAlerts, http_client, notify, status::CallError};
 
 /// A silence must end at some time.

@@ -23,7 +23,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, decode, proxy::Answerer, read, scaling};
+use super::{Answer, Api, aside, decode, forward_to_leader::Answerer, read, scaling};
 use crate::{clock, status::CallError};
 
 const MAX_INSTANCES: usize = 10_000;

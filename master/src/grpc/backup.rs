@@ -17,7 +17,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Api, proxy::Answerer, read};
+use super::{Answer, Api, forward_to_leader::Answerer, read};
 use crate::{
     backup::{BackupTarget, RestoreTest, StoredBackup},
     status::CallError,

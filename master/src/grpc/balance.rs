@@ -16,7 +16,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, proxy::Answerer, read};
+use super::{Answer, Api, forward_to_leader::Answerer, read};
 use crate::{
     load::{KEEP, LoadStore},
     status::CallError,

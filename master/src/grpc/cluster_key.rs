@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, transport::Endpoint};
 
 use super::{
     Answer, Api,
-    proxy::hand_on,
+    forward_to_leader::hand_on,
     write::{MAX_TURNS, Written},
 };
 use crate::{

@@ -42,7 +42,7 @@ use crate::{
     },
     current_call,
     grpc::{
-        proxy::{Answerer, Proxy, hand_on},
+        forward_to_leader::{Answerer, Proxy, hand_on},
         read,
     },
     sessions::registry::{Mailbox, Registry},

@@ -13,9 +13,9 @@ use super::{
     Answer, Api, decode,
     exec::ExecStream,
     explain,
+    forward_to_leader::Answerer,
     logs::LogStream,
     page::PageRequest,
-    proxy::Answerer,
     read, view,
     watch::{Snapshot, Topic, change_type},
 };

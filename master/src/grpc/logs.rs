@@ -32,7 +32,7 @@ use crate::{
         logs::{AgentLogs, LogStreams, next_message},
     },
     grpc::{
-        proxy::{Answerer, Proxy, end_of_answer},
+        forward_to_leader::{Answerer, Proxy, end_of_answer},
         read,
     },
     sessions::registry::Mailbox,

@@ -16,7 +16,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, proxy::Answerer};
+use super::{Answer, Api, aside, forward_to_leader::Answerer};
 use crate::{
     measurements::{LONGEST_RANGE, MetricHistory},
     status::CallError,

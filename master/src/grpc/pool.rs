@@ -18,7 +18,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, decode, proxy::Answerer, read, view, write::Checks};
+use super::{Answer, Api, aside, decode, forward_to_leader::Answerer, read, view, write::Checks};
 use crate::{clock, controllers::pools::LeaderPools, status::CallError};
 
 /// How long a manually set size is kept by default.

@@ -13,7 +13,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, proxy::Answerer, read, write::Checks};
+use super::{Answer, Api, forward_to_leader::Answerer, read, write::Checks};
 use crate::{leadership::LeaderServices, status::CallError};
 
 /// Reasons that the refusal to finish a recovery lists.

@@ -14,7 +14,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, proxy::Answerer, read, view};
+use super::{Answer, Api, aside, forward_to_leader::Answerer, read, view};
 use crate::{measurements::Measurements, status::CallError};
 
 /// The window over which requests are counted: a few heartbeats of every agent.

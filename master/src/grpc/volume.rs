@@ -33,7 +33,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Answer, Api,
-    proxy::{Answerer, end_of_answer},
+    forward_to_leader::{Answerer, end_of_answer},
     read,
 };
 use crate::{

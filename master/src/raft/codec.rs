@@ -259,7 +259,7 @@ pub struct Append {
     /// none.
     #[serde(default)]
     pub acknowledged: u64,
-    /// The receiver may acknowledge entries although it has no data (`admission.rs`). Masters of earlier versions do
+    /// The receiver may acknowledge entries although it has no data (`voting_without_data.rs`). Masters of earlier versions do
     /// not send this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_be_empty: Option<bool>,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: on masters of the same version, equal states have the same digest, whether they come from the log or from
 //! a snapshot. Another version may store other fields, so its digests cannot be compared.
-//! Deliberately not here: the comparison (`store/comparison.rs`).
+//! Deliberately not here: the comparison (`store/state_comparison.rs`).
 
 use std::{
     io::{self, Write},

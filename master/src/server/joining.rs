@@ -21,7 +21,7 @@ use tonic::{Code, transport::Endpoint};
 
 use super::{MasterConfig, StartError};
 use crate::{
-    grpc::proxy::hand_on,
+    grpc::forward_to_leader::hand_on,
     security::{KEY_FILE, KeyFiles, MASTERS_FILE, TLS_ONLY_FILE},
     store::MemberNode,
 };

@@ -23,8 +23,8 @@ use tonic::body::Body;
 
 use super::{
     StartError,
+    access_check::{self, Guard},
     audit::Audit,
-    guard::{self, Guard},
     routes::{Answer, Handler, Routes},
     status_codes,
 };
@@ -74,16 +74,17 @@ impl Serving {
     /// Follows what the cluster stores about access.
     pub(super) fn guard(&self, data_dir: &Path) -> Access {
         let (sender, access) = watch::channel(self.store.snapshot().shared_access());
-        self.tracker.spawn(guard::follow(self.store.clone(), sender, self.stop.clone()).boxed());
-        let ending = guard::end_plain_text(
+        self.tracker.spawn(access_check::follow(self.store.clone(), sender, self.stop.clone()).boxed());
+        let ending = access_check::end_plain_text(
             self.security.clone(),
             access.clone(),
             data_dir.to_owned(),
             self.stop.clone(),
         );
         self.tracker.spawn(ending.boxed());
-        self.tracker
-            .spawn(guard::follow_key(self.security.clone(), access.clone(), self.stop.clone()).boxed());
+        self.tracker.spawn(
+            access_check::follow_key(self.security.clone(), access.clone(), self.stop.clone()).boxed(),
+        );
         Access(access)
     }
 

@@ -13,10 +13,9 @@ use openraft::errors::{InitializeError, RaftError};
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::{
-    MemberNode, Raft, Timing,
-    admission::Admission,
-    member_id,
+    MemberNode, Raft, Timing, member_id,
     network::peers::{LogStatus, Peers},
+    voting_without_data::Admission,
 };
 
 /// Time between two rounds of questions, at first and later.

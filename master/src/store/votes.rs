@@ -3,7 +3,7 @@
 //! Invariant: a member that has lost entries that it acknowledged does not vote until it has all of them again. No vote
 //! is removed if the other voters have no quorum. A new leader continues where the last one stopped, because the
 //! membership alone says which members are learners.
-//! Deliberately not here: how a member detects that it has no data (`raft/admission.rs`).
+//! Deliberately not here: how a member detects that it has no data (`raft/voting_without_data.rs`).
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -28,7 +28,7 @@ mod recovery;
 mod repeated_requests;
 mod rollout;
 mod routes;
-mod schedule;
+mod scheduled_jobs;
 mod service;
 mod volume_backups;
 
@@ -91,9 +91,9 @@ impl Step<'_> {
             CommandKind::ControlRollout { id, expected, control } => {
                 rollout::control(self, *id, *expected, *control)
             }
-            CommandKind::RunJob { id, expected, run } => schedule::run_now(self, *id, *expected, *run),
+            CommandKind::RunJob { id, expected, run } => scheduled_jobs::run_now(self, *id, *expected, *run),
             CommandKind::ControlSchedule { id, expected, suspend } => {
-                schedule::control(self, *id, *expected, *suspend)
+                scheduled_jobs::control(self, *id, *expected, *suspend)
             }
             CommandKind::CreateConfig { id, spec } => config::create(self, *id, spec),
             CommandKind::DeleteConfig { id } => config::delete(self, *id),

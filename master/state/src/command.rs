@@ -30,7 +30,7 @@ use skein_common::{
 
 use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
 
-use crate::{access::AccessCommand, alerts::AlertPass, level::Level, volume_backups::VolumeCommand};
+use crate::{access::AccessCommand, alerts::AlertPass, feature_level::Level, volume_backups::VolumeCommand};
 
 pub use self::{
     compatibility::required_level,

@@ -14,10 +14,10 @@ pub mod command;
 pub mod drain;
 mod encoding;
 pub mod endpoints;
+pub mod feature_level;
 #[cfg(test)]
 mod golden;
 pub mod invariant;
-pub mod level;
 pub mod recovery;
 pub mod scaling_decision;
 pub mod state;
@@ -27,5 +27,5 @@ pub mod volume_backups;
 
 pub use apply::{MAX_EVENTS, progress};
 pub use command::{Command, CommandKind, Outcome, Rejection};
-pub use level::Level;
+pub use feature_level::Level;
 pub use state::{Applied, Change, ClusterState};

@@ -10,11 +10,11 @@ mod access;
 mod address;
 mod autoscale;
 mod index;
-mod past;
+mod past_objects;
 mod read;
-mod stored;
+pub(crate) mod request_answers;
+mod snapshot_format;
 pub mod volume;
-pub(crate) mod written;
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -35,19 +35,19 @@ use skein_common::{
 pub use self::autoscale::{
     AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, acts,
 };
-pub(crate) use self::written::{WrittenObject, WrittenObjects};
+pub(crate) use self::request_answers::{WrittenObject, WrittenObjects};
 pub use crate::scaling_decision::ForeseenNeed;
 use crate::{
     access::AccessState,
     alerts::Alerts,
     command::{Outcome, Rejection},
-    level::Level,
+    feature_level::Level,
     volume_backups::ReplicaBackups,
 };
 
 /// The state that all masters replicate.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(from = "stored::Stored", into = "stored::Stored")]
+#[serde(from = "snapshot_format::Stored", into = "snapshot_format::Stored")]
 pub struct ClusterState {
     /// `None` until the first command has been applied.
     pub(crate) cluster_id: Option<ClusterId>,

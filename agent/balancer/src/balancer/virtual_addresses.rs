@@ -3,7 +3,7 @@
 //!
 //! Invariant: an address that belongs to no service any more is removed, even if an earlier run of this agent added
 //! it, but not before the leader has sent all services. A step that fails is logged once and retried.
-//! Deliberately not here: how addresses are added (`loopback`), traffic (`port_listeners`).
+//! Deliberately not here: how addresses are added (`loopback_addresses`), traffic (`port_listeners`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

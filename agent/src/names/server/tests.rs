@@ -17,7 +17,7 @@ const ASKER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 struct Rig {
     at: SocketAddr,
     zone: Arc<ArcSwap<Zone>>,
-    known: watch::Sender<super::super::askers::Addresses>,
+    known: watch::Sender<super::super::container_addresses::Addresses>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }

@@ -1,6 +1,6 @@
 //! Limits a planner pass to what a change can affect. This saves time, and never changes what is decided.
 //!
-//! An instance that found no node is tried again only after a change that could help (`retry_filter`). The explanations
+//! An instance that found no node is tried again only after a change that could help (`retry_pending`). The explanations
 //! of other pending instances may therefore describe an earlier state, until the next pass over everything.
 
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};

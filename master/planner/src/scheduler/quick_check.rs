@@ -2,7 +2,7 @@
 //!
 //! Invariant: the answer is "no" only when a full attempt would place nothing, preempt nothing and reserve
 //! nothing.
-//! Deliberately not here: which nodes have changed (`orchestrator/retry_filter`).
+//! Deliberately not here: which nodes have changed (`orchestrator/retry_pending`).
 
 use std::collections::BTreeSet;
 

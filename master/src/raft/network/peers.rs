@@ -40,7 +40,7 @@ use crate::raft::{
 pub const FORMATION_KEY: &str = "skein-formation";
 pub const MEMBER_KEY: &str = "skein-member";
 pub const TARGET_KEY: &str = "skein-target";
-/// Marks a refusal: the member has no data, and takes no part until it may (`admission.rs`).
+/// Marks a refusal: the member has no data, and takes no part until it may (`voting_without_data.rs`).
 pub const EMPTY_KEY: &str = "skein-empty";
 /// On a leader's heartbeats, and on answers to them and to candidates: milliseconds since 1970 by the sender's clock.
 pub const CLOCK_KEY: &str = "skein-clock";

@@ -11,7 +11,7 @@ use skein_common::{
 use super::{Answer, Step, check_etag};
 use crate::{
     command::{ObjectKind, Outcome},
-    level::Level,
+    feature_level::Level,
     state::{Service, Settings},
 };
 

@@ -23,7 +23,7 @@ use skein_common::{
 use super::{
     Answer, Step, devices, job,
     progress::{self, Input, Next},
-    rebalance, rollout, schedule,
+    rebalance, rollout, scheduled_jobs,
 };
 use crate::{
     command::{DesiredChange, Explanation, NewInstance, Outcome, Placement, Plan},
@@ -34,7 +34,7 @@ use crate::{
 pub(super) fn apply(step: &mut Step<'_>, plan: &Plan) -> Answer {
     plan.desire.iter().for_each(|change| desire(step, change));
     plan.forget.iter().for_each(|id| forget(step, *id));
-    plan.released.iter().for_each(|release| schedule::release(step, *release));
+    plan.released.iter().for_each(|release| scheduled_jobs::release(step, *release));
     let torn = torn_gangs(step, plan);
     let created = plan.create.iter().filter(|new| !torn.contains(&new.id));
     let begun = created.filter(|new| create(step, new) && new.moves_to.is_some()).count();
@@ -45,7 +45,7 @@ pub(super) fn apply(step: &mut Step<'_>, plan: &Plan) -> Answer {
     plan.finish.iter().for_each(|service| finish(step, *service));
     plan.jobs.iter().for_each(|conclusion| job::conclude(step, conclusion));
     plan.expire.iter().for_each(|service| job::expire(step, *service));
-    plan.schedules.iter().for_each(|due| schedule::conclude(step, due));
+    plan.schedules.iter().for_each(|due| scheduled_jobs::conclude(step, due));
     plan.addresses.iter().for_each(|service| address(step, *service));
     plan.rollouts.iter().for_each(|conclusion| rollout::conclude(step, conclusion));
     plan.rebalance.iter().for_each(|conclusion| rebalance::conclude(step, conclusion));

@@ -16,7 +16,7 @@ use skein_common::{
 use super::{Answer, Step, observe};
 use crate::{
     command::{AdoptedInstance, Outcome, RecoveryCommand, UNKNOWN_VERSION},
-    level::Level,
+    feature_level::Level,
     state::{AutoscaleState, Recovery, Service, Settings},
 };
 

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use crate::{
         invariant,
-        state::written::MAX_WRITTEN_BYTES,
+        state::request_answers::MAX_WRITTEN_BYTES,
         testing::{Cluster, spec},
     };
 

@@ -13,7 +13,7 @@ use skein_common::{
 };
 
 use super::{
-    Answer, Step, precondition, schedule,
+    Answer, Step, precondition, scheduled_jobs,
     service::{changeable, check_no_run, check_published},
 };
 use crate::{
@@ -134,7 +134,7 @@ fn go_back(step: &mut Step<'_>, service: &Service, to: Generation, failure: Opti
     // The number of replicas is not part of the rollback.
     let spec = Arc::new(ServiceSpec { mode: service.spec.mode, ..ServiceSpec::clone(&kept) });
     check_published(step.state, service.id, &spec)?;
-    let mut back = schedule::follow(service, begin(step, service, spec, true), step.state.time);
+    let mut back = scheduled_jobs::follow(service, begin(step, service, spec, true), step.state.time);
     if let Some(rollout) = &mut back.rollout {
         rollout.rolled_back_because = failure.map(str::to_owned);
     }

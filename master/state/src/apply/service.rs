@@ -11,7 +11,7 @@ use skein_common::{
     service::{Generation, JobRun, Mode, Protocol, Publish, ScheduleState, ServiceSpec},
 };
 
-use super::{Answer, Step, autoscale, check_etag, config, precondition, rollout, routes, schedule};
+use super::{Answer, Step, autoscale, check_etag, config, precondition, rollout, routes, scheduled_jobs};
 use crate::{
     command::{ObjectKind, Outcome, Precondition, Rejection, validation},
     state::{ClusterState, Service},
@@ -81,7 +81,7 @@ pub(super) fn update(
         let message = format!("service {} updated to generation {generation}: {}", spec.name, wanted(spec));
         (updated, message)
     };
-    let service = schedule::follow(&service, updated, at);
+    let service = scheduled_jobs::follow(&service, updated, at);
     step.put_service(service.clone());
     step.service_event(Severity::Info, "ServiceUpdated", &service, message);
     Ok(Outcome::Service(id))

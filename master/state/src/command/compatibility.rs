@@ -17,7 +17,7 @@ use skein_common::{
 };
 
 use super::{Actor, Command, CommandKind};
-use crate::level::Level;
+use crate::feature_level::Level;
 
 /// Masters at [`Level::FIRST`] accept no larger config ...
 const FIRST_CONFIG_BYTES: usize = 500 * 1024;

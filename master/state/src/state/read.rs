@@ -18,7 +18,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, DemandHistory, Occupancy, RecordedRequest, Recovery, Service, Settings};
-use crate::{alerts::Alerts, level::Level};
+use crate::{alerts::Alerts, feature_level::Level};
 
 impl ClusterState {
     /// The past demand of a service, as measured by one metric.

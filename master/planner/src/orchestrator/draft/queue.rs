@@ -22,8 +22,8 @@ use skein_master_state::{
 use super::{
     super::{
         GIVES_WAY, Scope,
-        retry_filter::{Prospect, RetryFilter},
-        schedule,
+        retry_pending::{Prospect, RetryFilter},
+        scheduled_jobs,
     },
     Draft,
 };
@@ -199,7 +199,7 @@ impl<'a> Draft<'a> {
             return false;
         }
         let run = self.state.service(waiting.service);
-        if let Some(earlier) = run.and_then(|run| schedule::replaced_run(self.state, run)) {
+        if let Some(earlier) = run.and_then(|run| scheduled_jobs::replaced_run(self.state, run)) {
             self.explain(waiting, &format!("waits until {earlier} has stopped"));
             return false;
         }

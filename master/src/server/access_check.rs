@@ -32,7 +32,7 @@ use tonic::{
 use super::{audit::Audit, joining, routes::Handler};
 use crate::{
     current_call::{self, Call},
-    grpc::proxy,
+    grpc::forward_to_leader,
     listener::{Peer, PeerKind},
     security::Security,
     status::{AccessError, CallError},
@@ -207,7 +207,9 @@ impl Guard {
     ) -> Result<(Caller, Option<Credentials>), AccessError> {
         let key = match peer.map(|peer| peer.kind) {
             Some(PeerKind::Socket) => return Ok((Caller::Root, None)),
-            Some(PeerKind::Master) => return Ok((proxy::caller(headers).unwrap_or(Caller::Unknown), None)),
+            Some(PeerKind::Master) => {
+                return Ok((forward_to_leader::caller(headers).unwrap_or(Caller::Unknown), None));
+            }
             // What is given away here would stay valid after the cluster is secured.
             Some(PeerKind::Plain) if self.security.has_key() && KEYS.contains(&path) => {
                 return Err(AccessError::NotEncrypted);

@@ -4,7 +4,7 @@
 //! agents on one machine share it, and their balancers share the port.
 //! Deliberately not here: which addresses there should be (`balancer/virtual_addresses`).
 
-mod message;
+mod netlink;
 
 use std::{io, net::Ipv4Addr, sync::Arc};
 
@@ -15,7 +15,7 @@ use netlink_packet_core::{
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink::SocketAddrNetlink};
 use skein_common::NodeId;
 
-use message::{AddressMessage, Kind};
+use netlink::{AddressMessage, Kind};
 
 /// The kernel's index of the loopback interface in every network namespace.
 const LOOPBACK: u32 = 1;

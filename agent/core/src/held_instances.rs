@@ -1,7 +1,7 @@
 //! The instances that the node holds, as the rest of the agent sees them.
 //!
 //! Invariant: an instance that is no longer listed has left no trace on the node.
-//! Deliberately not here: when a change is published (`agent`, `worker/holdings`).
+//! Deliberately not here: when a change is published (`agent`, `worker/held_instances`).
 
 use imbl::OrdMap;
 use skein_common::{InstanceId, instance::News};

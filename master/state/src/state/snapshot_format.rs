@@ -17,7 +17,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, DemandHistory, RecordedRequest, Service, Settings, WrittenObjects};
-use crate::{access::AccessState, alerts::Alerts, level::Level, volume_backups::ReplicaBackups};
+use crate::{access::AccessState, alerts::Alerts, feature_level::Level, volume_backups::ReplicaBackups};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Stored {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use skein_common::Revision;
 use skein_master::{
-    controllers::comparison::StateComparer,
+    controllers::state_comparison::StateComparer,
     raft::snapshot::{self, SnapshotFolder},
     store::{Comparison, FeedEnd},
 };

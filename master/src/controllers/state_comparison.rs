@@ -2,7 +2,7 @@
 //!
 //! Invariant: the state of a master is replaced at most once in [`REPLACE_EVERY`]. If it differs again before that, the
 //! alert `MasterStateDiffers` fires. Nothing is written to the log while the states are equal and nothing changes.
-//! Deliberately not here: which state is right, and how it is replaced (`store/comparison.rs`).
+//! Deliberately not here: which state is right, and how it is replaced (`store/state_comparison.rs`).
 
 use std::{collections::BTreeMap, error::Error, time::Duration};
 
