@@ -21,7 +21,7 @@ use skein_agent_balancer::{
     AccessLog, AccessLogTarget, Balancer, FetchCertificate, ListeningPart, PortWarnings, ProxyConfig,
     SavedEndpoints, ServiceNames, SocketStore,
 };
-use skein_agent_core::{Checkpoint, Holdings};
+use skein_agent_core::{Checkpoint, HeldInstances};
 use skein_common::{
     ConfigId, NodeId, Resources,
     endpoint::EndpointsUpdate,
@@ -46,9 +46,9 @@ use crate::{
     images::{ImageCleaner, Pulls},
     logs::LogPusher,
     metrics,
-    names::{Askers, NameServer, NamesConfig},
+    names::{ContainerAddresses, NameServer, NamesConfig},
     runtime::{ContainerRuntime, Resolver},
-    secrets_folder::MemoryFolder,
+    secrets_folder::SecretsFolder,
     session::{Parts, Session, SessionConfig},
     usage::{HostSampler, UsageReport, UsageSampler},
     volume_tasks::{NodeSettings, VolumeTaskServer},
@@ -228,7 +228,7 @@ fn open(
         }
     };
     let memory = match credentials.is_secure() {
-        true => keys_in_memory(SavedEndpoints::new(folder), &MemoryFolder::new(secrets, identity.node)),
+        true => keys_in_memory(SavedEndpoints::new(folder), &SecretsFolder::new(secrets, identity.node)),
         false => SavedEndpoints::new(folder),
     };
     let last = memory.load();
@@ -237,7 +237,7 @@ fn open(
 }
 
 /// Certificates of routes contain private keys, which a secured cluster keeps off the disks.
-fn keys_in_memory(saved: SavedEndpoints, folder: &MemoryFolder) -> SavedEndpoints {
+fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsFolder) -> SavedEndpoints {
     let folder = folder.open().inspect_err(|error| {
         let error = error as &dyn Error;
         tracing::warn!(
@@ -283,7 +283,7 @@ fn wire<R: ContainerRuntime>(
     span.in_scope(|| tracing::info!(%node, incarnation, cluster = ?identity.cluster, "agent started"));
     let (connection, connected) = watch::channel(Connection::default());
     let (warn, warnings) = watch::channel(PortWarnings::new());
-    let secrets = config.data_dir.as_ref().map(|_| MemoryFolder::new(&config.secrets_dir, node));
+    let secrets = config.data_dir.as_ref().map(|_| SecretsFolder::new(&config.secrets_dir, node));
     let files = Files::new(config.data_dir.as_deref(), secrets, node, connected.clone());
     let certificates = files.clone();
     let around = WorkerInputs { files, pulled: pulled.clone(), connection: connected, warnings };
@@ -308,8 +308,9 @@ fn wire<R: ContainerRuntime>(
     close_unserved(&sockets, config.proxy.is_some(), names.is_some());
     if let Some((config, names)) = &names {
         runtime.resolve_with(Resolver::Expected);
-        let askers = Askers::new(handle.addresses());
-        let server = NameServer::new(*config, names.clone(), askers, Arc::clone(&runtime), sockets.clone());
+        let containers = ContainerAddresses::new(handle.addresses());
+        let server =
+            NameServer::new(*config, names.clone(), containers, Arc::clone(&runtime), sockets.clone());
         tracker.spawn(server.run(stop.clone()).instrument(span.clone()).boxed());
     }
     let balancer = config.proxy.map(|proxy| {
@@ -422,7 +423,7 @@ impl AgentHandle {
 
     /// Returns what the node holds, and follows changes.
     #[must_use]
-    pub fn holdings(&self) -> watch::Receiver<Holdings> {
+    pub fn holdings(&self) -> watch::Receiver<HeldInstances> {
         self.worker.holdings()
     }
 

@@ -24,7 +24,7 @@ use tokio::{sync::watch, task, time::timeout};
 use crate::{
     connection::{Connection, Master, connect},
     runtime::{FileMount, RegistryLogin},
-    secrets_folder::{MemoryFolder, MemoryFolderError},
+    secrets_folder::{SecretsFolder, SecretsFolderError},
 };
 
 const FOLDER: &str = "configs";
@@ -44,7 +44,7 @@ struct Shared {
     /// `None` = this agent saves nothing on disk.
     folder: Option<PathBuf>,
     /// `None` = this agent has no folder for secrets.
-    secrets: Option<MemoryFolder>,
+    secrets: Option<SecretsFolder>,
     node: NodeId,
     leader: watch::Receiver<Connection>,
     /// Held while files are removed or written.
@@ -65,13 +65,13 @@ enum FileError {
     #[error("{name} cannot be saved")]
     Disk { name: String, source: io::Error },
     #[error("secret {name}: {source}")]
-    Memory { name: String, source: MemoryFolderError },
+    Memory { name: String, source: SecretsFolderError },
 }
 
 impl Files {
     pub(crate) fn new(
         data_dir: Option<&Path>,
-        secrets: Option<MemoryFolder>,
+        secrets: Option<SecretsFolder>,
         node: NodeId,
         leader: watch::Receiver<Connection>,
     ) -> Self {
@@ -290,7 +290,7 @@ mod tests {
         let (disk, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
         let of = async |folder: &Path| {
             let (node, leader) = (NodeId::from_random(1), watch::channel(Connection::default()).1);
-            let files = Files::new(Some(disk.path()), Some(MemoryFolder::new(folder, node)), node, leader);
+            let files = Files::new(Some(disk.path()), Some(SecretsFolder::new(folder, node)), node, leader);
             files.of(InstanceId::from_random(1), &[secret()]).await.unwrap_err()
         };
         let RuntimeError::MissingFile(text) = of(memory.path()).await else { panic!("it is retried") };

@@ -10,7 +10,7 @@ use skein_agent::{
     config::{Config, Task},
     identity::Identity,
     names,
-    secrets_folder::MemoryFolder,
+    secrets_folder::SecretsFolder,
 };
 use skein_agent_balancer::SocketStore;
 use skein_shell::{
@@ -47,7 +47,7 @@ fn uninstall(folder: &Path, secrets: &Path) -> Result<(), (u8, Box<dyn Error>)> 
         return Err((EXIT_USAGE, format!("{} is no agent's folder", folder.display()).into()));
     }
     let identity = Identity::open(folder, 0).map_err(|error| (1, error.into()))?;
-    MemoryFolder::new(secrets, identity.node).remove().map_err(|error| (1, error.into()))?;
+    SecretsFolder::new(secrets, identity.node).remove().map_err(|error| (1, error.into()))?;
     let removed = names::uninstall(identity.node).map_err(|error| (1, error.into()))?;
     println!("{removed} {} removed from this machine", if removed == 1 { "address" } else { "addresses" });
     Ok(())

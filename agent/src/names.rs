@@ -19,7 +19,7 @@ use skein_agent_balancer::{ListeningPart, Loopback, ServiceNames, SocketStore};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::container_addresses::{Addresses, Askers};
+pub(crate) use self::container_addresses::{Addresses, ContainerAddresses};
 use self::server::Server;
 use crate::runtime::{ContainerRuntime, Resolver};
 
@@ -40,7 +40,7 @@ pub struct NamesConfig {
 pub(crate) struct NameServer<R> {
     config: NamesConfig,
     names: ServiceNames,
-    askers: Askers,
+    containers: ContainerAddresses,
     runtime: Arc<R>,
     /// Questions that arrive while the agent restarts wait in them.
     sockets: SocketStore,
@@ -50,11 +50,11 @@ impl<R: ContainerRuntime> NameServer<R> {
     pub(crate) fn new(
         config: NamesConfig,
         names: ServiceNames,
-        askers: Askers,
+        containers: ContainerAddresses,
         runtime: Arc<R>,
         sockets: SocketStore,
     ) -> Self {
-        Self { config, names, askers, runtime, sockets }
+        Self { config, names, containers, runtime, sockets }
     }
 
     /// Runs until `stop` is cancelled. Containers are configured to use the server only once it listens.
@@ -98,7 +98,8 @@ impl<R: ContainerRuntime> NameServer<R> {
                 std::io::Error::new(std::io::ErrorKind::NotFound, format!("{BRIDGE} has no address (yet)"))
             })?,
         };
-        let server = Server::bind(address, Arc::clone(&self.names.zone), self.askers.clone(), &self.sockets)?;
+        let server =
+            Server::bind(address, Arc::clone(&self.names.zone), self.containers.clone(), &self.sockets)?;
         // The server had another address before.
         self.sockets.close_unused(ListeningPart::NameServer);
         Ok((address, server))

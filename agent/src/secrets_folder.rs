@@ -23,7 +23,7 @@ const OWNER_ONLY: u32 = 0o700;
 
 /// Why the folder cannot hold secrets.
 #[derive(Debug, thiserror::Error)]
-pub enum MemoryFolderError {
+pub enum SecretsFolderError {
     #[error("the folder for secrets {} is on a disk: name one on tmpfs with the agent's setting --secrets-dir", .0.display())]
     OnDisk(PathBuf),
     #[error("the folder for secrets {} belongs to another user: name another one with the agent's setting --secrets-dir", .0.display())]
@@ -34,12 +34,12 @@ pub enum MemoryFolderError {
 
 /// One agent's part of the folder that `--secrets-dir` names.
 #[derive(Debug, Clone)]
-pub struct MemoryFolder {
+pub struct SecretsFolder {
     shared: PathBuf,
     own: PathBuf,
 }
 
-impl MemoryFolder {
+impl SecretsFolder {
     /// Creates nothing.
     #[must_use]
     pub fn new(shared: &Path, node: NodeId) -> Self {
@@ -58,11 +58,11 @@ impl MemoryFolder {
     ///
     /// # Errors
     /// The folder is on a disk, belongs to another user, or cannot be created.
-    pub fn open(&self) -> Result<&Path, MemoryFolderError> {
-        let failed = |source| MemoryFolderError::Io { path: self.shared.clone(), source };
+    pub fn open(&self) -> Result<&Path, SecretsFolderError> {
+        let failed = |source| SecretsFolderError::Io { path: self.shared.clone(), source };
         let existing = self.own.ancestors().find(|folder| folder.exists()).unwrap_or(&self.own);
         if !is_in_memory(existing).map_err(failed)? {
-            return Err(MemoryFolderError::OnDisk(self.shared.clone()));
+            return Err(SecretsFolderError::OnDisk(self.shared.clone()));
         }
         fs::create_dir_all(&self.shared).map_err(failed)?;
         match fs::DirBuilder::new().mode(OWNER_ONLY).create(&self.own) {
@@ -71,7 +71,7 @@ impl MemoryFolder {
         }
         let found = fs::symlink_metadata(&self.own).map_err(failed)?;
         if !found.is_dir() || found.uid() != geteuid().as_raw() {
-            return Err(MemoryFolderError::Foreign(self.own.clone()));
+            return Err(SecretsFolderError::Foreign(self.own.clone()));
         }
         if found.permissions().mode() & 0o777 != OWNER_ONLY {
             fs::set_permissions(&self.own, fs::Permissions::from_mode(OWNER_ONLY)).map_err(failed)?;
@@ -104,7 +104,7 @@ mod tests {
     fn only_folders_in_memory_are_used_and_each_agent_has_its_own() {
         let shared = tempfile::tempdir_in("/dev/shm").unwrap();
         let [one, two] =
-            [1, 2].map(|id| MemoryFolder::new(&shared.path().join("a/b"), NodeId::from_random(id)));
+            [1, 2].map(|id| SecretsFolder::new(&shared.path().join("a/b"), NodeId::from_random(id)));
         for folder in [&one, &two, &one] {
             let mode = fs::metadata(folder.open().unwrap()).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o700);
@@ -116,12 +116,13 @@ mod tests {
         one.remove().unwrap();
         assert!(!one.path().exists() && two.path().exists());
         std::os::unix::fs::symlink(two.path(), one.path()).unwrap();
-        assert!(matches!(one.open(), Err(MemoryFolderError::Foreign(_))));
+        assert!(matches!(one.open(), Err(SecretsFolderError::Foreign(_))));
 
         // A kernel's file system that is no memory, and in which nothing can be created.
-        let error = MemoryFolder::new(Path::new("/proc/secrets"), NodeId::from_random(1)).open().unwrap_err();
+        let error =
+            SecretsFolder::new(Path::new("/proc/secrets"), NodeId::from_random(1)).open().unwrap_err();
         let text = error.to_string();
         assert!(text.contains("/proc/secrets") && text.contains("--secrets-dir"), "{text}");
-        assert!(matches!(error, MemoryFolderError::OnDisk(_)));
+        assert!(matches!(error, SecretsFolderError::OnDisk(_)));
     }
 }

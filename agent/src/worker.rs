@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, io, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use skein_agent_balancer::PortWarnings;
-use skein_agent_core::{Checkpoint, Holdings, NodeState, ProbeResult, UpdateOutcome};
+use skein_agent_core::{Checkpoint, HeldInstances, NodeState, ProbeResult, UpdateOutcome};
 use skein_common::{
     ClusterId, InstanceId,
     assignment::{Assignment, AssignmentUpdate},
@@ -27,10 +27,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    checkpoint_writes::Journal,
+    checkpoint_writes::CheckpointWriter,
     engine_watch::{EngineWatch, Sight},
     held_instances::Publisher,
-    instance_log::NewsLog,
+    instance_log::InstanceLog,
 };
 use crate::{
     clock::Clock,
@@ -75,7 +75,7 @@ enum WorkerRequest {
 #[derive(Debug, Clone)]
 pub struct WorkerHandle {
     requests: mpsc::Sender<WorkerRequest>,
-    holdings: watch::Receiver<Holdings>,
+    holdings: watch::Receiver<HeldInstances>,
     running: watch::Receiver<Arc<[RunningContainer]>>,
     addresses: watch::Receiver<Addresses>,
     term: watch::Receiver<u64>,
@@ -113,7 +113,7 @@ impl WorkerHandle {
     }
 
     #[must_use]
-    pub fn holdings(&self) -> watch::Receiver<Holdings> {
+    pub fn holdings(&self) -> watch::Receiver<HeldInstances> {
         self.holdings.clone()
     }
 
@@ -153,11 +153,11 @@ pub(crate) struct Worker<R> {
     /// `None` until the cluster is known, because only containers of this node in its cluster are looked for.
     engine: Option<Engine<R>>,
     wake_at: Option<Instant>,
-    journal: Journal,
+    checkpoints: CheckpointWriter,
     /// Replies that wait until a version of the checkpoint is on disk.
     unanswered: Vec<(u64, oneshot::Sender<Result<(), JoinError>>)>,
     publisher: Publisher,
-    news_log: NewsLog,
+    instance_log: InstanceLog,
     files: Files,
     pulled: Pulls,
     /// Configs that assignments name; `None` = no assignments are known yet.
@@ -237,10 +237,10 @@ impl<R: ContainerRuntime> Worker<R> {
             connection,
             warnings,
             wake_at: None,
-            journal: Journal::new(identity.folder()),
+            checkpoints: CheckpointWriter::new(identity.folder()),
             unanswered: Vec::new(),
             publisher: Publisher::new(),
-            news_log: NewsLog::default(),
+            instance_log: InstanceLog::default(),
             files,
             pulled,
             kept: None,
@@ -250,7 +250,7 @@ impl<R: ContainerRuntime> Worker<R> {
             identity,
             state,
         };
-        worker.news_log.remember(&worker.state);
+        worker.instance_log.remember(&worker.state);
         worker.watch_engine();
         worker.turn();
         if knows {
@@ -281,15 +281,15 @@ impl<R: ContainerRuntime> Worker<R> {
             }
             self.turn();
         }
-        let Self { journal, state, .. } = self;
-        journal.close(|| state.checkpoint()).await;
+        let Self { checkpoints, state, .. } = self;
+        checkpoints.close(|| state.checkpoint()).await;
     }
 
     /// Returns the next input. Dropping the future loses nothing.
     async fn next(&mut self) -> Input {
-        let journal_at = self.journal.wake_at();
+        let checkpoint_at = self.checkpoints.wake_at();
         let wake_at =
-            self.wake_at.map_or(journal_at, |at| Some(journal_at.map_or(at, |other| at.min(other))));
+            self.wake_at.map_or(checkpoint_at, |at| Some(checkpoint_at.map_or(at, |other| at.min(other))));
         let timer = async {
             match wake_at {
                 Some(at) => time::sleep_until(at).await,
@@ -300,7 +300,7 @@ impl<R: ContainerRuntime> Worker<R> {
             biased;
             request = self.requests.recv(), if !self.requests.is_closed() => Input::Request(request),
             input = Engine::next(self.engine.as_mut()) => input,
-            () = self.journal.written() => Input::Written,
+            () = self.checkpoints.written() => Input::Written,
             Ok(()) = self.connection.changed() => Input::Connected,
             Ok(()) = self.warnings.changed() => Input::Warned,
             () = timer => Input::Timer,
@@ -361,7 +361,7 @@ impl<R: ContainerRuntime> Worker<R> {
             WorkerRequest::Assign { update, reply } => {
                 let verdict = self.state.assign(update);
                 if verdict == UpdateOutcome::Accepted {
-                    self.journal.note();
+                    self.checkpoints.note();
                     self.publisher.assigned();
                     self.keep_files();
                 }
@@ -413,8 +413,8 @@ impl<R: ContainerRuntime> Worker<R> {
         }
         self.term.send_replace(term);
         if term > known {
-            self.journal.note();
-            return Ok(self.journal.insist());
+            self.checkpoints.note();
+            return Ok(self.checkpoints.insist());
         }
         Ok(0)
     }
@@ -442,17 +442,17 @@ impl<R: ContainerRuntime> Worker<R> {
         }
         self.wake_at = plan.wake_at.map(|at| self.clock.instant(at));
         if !plan.changed.is_empty() {
-            self.journal.note();
-            if self.publisher.hold_back(&self.state, &plan.changed, self.journal.version()) {
-                self.journal.insist();
+            self.checkpoints.note();
+            if self.publisher.hold_back(&self.state, &plan.changed, self.checkpoints.version()) {
+                self.checkpoints.insist();
             }
-            self.news_log.note(&self.state, &plan.changed);
+            self.instance_log.note(&self.state, &plan.changed);
         }
         // Published even if nothing changed: containers that an agent finds running at its start are no change.
         self.publisher.publish_addresses(&self.state);
-        self.publisher.publish(&self.state, &plan.changed, self.journal.settled());
-        self.journal.write(|| self.state.checkpoint());
-        let settled = self.journal.settled();
+        self.publisher.publish(&self.state, &plan.changed, self.checkpoints.settled());
+        self.checkpoints.write(|| self.state.checkpoint());
+        let settled = self.checkpoints.settled();
         for (_, reply) in self.unanswered.extract_if(.., |(version, _)| *version <= settled) {
             let _gone = reply.send(Ok(()));
         }

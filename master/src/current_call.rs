@@ -1,7 +1,7 @@
 //! The call that is being answered: who made it, and what it changes.
 //!
-//! Invariant: set for every call that passed the guard (`server/access_check.rs`), and only while its handler runs. Code outside
-//! a call, such as the leader's controllers, has none.
+//! Invariant: set for every call that passed the access check (`server/access_check.rs`), and only while its handler
+//! runs. Code outside a call, such as the leader's controllers, has none.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -48,7 +48,7 @@ use tonic::{Response, Status};
 use crate::{backup::Backups, leadership::LeaderHandle, store::Store};
 use crate::{security::Security, shared::Shared};
 use exec::ExecCalls;
-use forward_to_leader::Proxy;
+use forward_to_leader::Forwarder;
 use logs::LogCalls;
 use watch::Watches;
 
@@ -90,7 +90,7 @@ pub struct ApiParts {
     store: Store,
     leader: LeaderHandle,
     watches: Watches,
-    proxy: Proxy,
+    forwarder: Forwarder,
     logs: LogCalls,
     exec: ExecCalls,
     security: Security,
@@ -107,10 +107,10 @@ impl ApiParts {
         security: Security,
         backups: Backups,
     ) -> Self {
-        let proxy = Proxy::new(store.clone(), leader.clone(), security.clone());
-        let logs = LogCalls::new(store.clone(), proxy.clone());
-        let exec = ExecCalls::new(store.clone(), proxy.clone());
+        let forwarder = Forwarder::new(store.clone(), leader.clone(), security.clone());
+        let logs = LogCalls::new(store.clone(), forwarder.clone());
+        let exec = ExecCalls::new(store.clone(), forwarder.clone());
         let backup_senders = backup::Senders::default();
-        Self { store, leader, watches, proxy, logs, exec, security, backups, backup_senders }
+        Self { store, leader, watches, forwarder, logs, exec, security, backups, backup_senders }
     }
 }

@@ -36,6 +36,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{codec::CompressionEncoding, server::NamedService};
 use tonic_health::pb::health_server::{Health, HealthServer};
 
+pub use self::ports::serve_raft;
 use self::{
     audit::Audit,
     joining::{Join, JoinError, KeySource},
@@ -327,12 +328,12 @@ impl BoundMaster {
             tracker: tracker.clone(),
             stop: stop_servers.clone(),
         };
-        let guard = serving.guard(&self.config.data_dir);
+        let access = serving.follow_access(&self.config.data_dir);
         if let Some(path) = &self.config.socket {
-            serving.open_socket(&guard, path)?;
+            serving.open_socket(&access, path)?;
         }
-        let api = serving.open_api(&guard, self.api);
-        let cluster = serving.open_cluster(&guard, self.cluster, stop_cluster.clone());
+        let api = serving.open_api(&access, self.api);
+        let cluster = serving.open_cluster(&access, self.cluster, stop_cluster.clone());
         tracing::info!(name = self.config.name, api = %self.api_address, cluster = %self.cluster_address, "master runs");
         if store.status().waits_to_be_added && !is_joining {
             tracing::info!(

@@ -31,7 +31,7 @@ use crate::{
 };
 use drains::DrainProgress;
 use endpoints::EndpointVersions;
-use held_instances::Holdings;
+use held_instances::HeldInstances;
 use registry::Registry;
 use session::End;
 
@@ -47,7 +47,7 @@ pub struct Dispatch {
     /// The measuring intervals of agents. Sessions forward changes to them.
     pub monitoring: Arc<watch::Sender<Arc<Monitoring>>>,
     /// What agents hold while a recovery is open.
-    pub holdings: Arc<Holdings>,
+    pub holdings: Arc<HeldInstances>,
 }
 
 /// Where sessions pass on what their agents report.

@@ -21,7 +21,7 @@ use std::{
 };
 
 use skein_agent_core::{
-    EndedInstances, Holdings, UpdateOutcome,
+    EndedInstances, HeldInstances, UpdateOutcome,
     balance::{self, Load},
 };
 use skein_common::{
@@ -122,7 +122,7 @@ pub struct Balancer {
     config: ProxyConfig,
     /// Endpoints on this node are preferred where the policy says so; `None` = unknown, no endpoint is preferred.
     node: Option<NodeId>,
-    holdings: Option<watch::Receiver<Holdings>>,
+    holdings: Option<watch::Receiver<HeldInstances>>,
     ended: EndedInstances,
     feed: Arc<EndpointFeed>,
     /// The endpoints that new requests use, or are about to use.
@@ -256,7 +256,7 @@ impl Balancer {
     /// Follows the instances on this node, so that one that ends gets no more requests before the masters notice, or
     /// without them.
     #[must_use]
-    pub fn with_holdings(mut self, holdings: watch::Receiver<Holdings>) -> Self {
+    pub fn with_holdings(mut self, holdings: watch::Receiver<HeldInstances>) -> Self {
         self.holdings = Some(holdings);
         self
     }
@@ -512,7 +512,7 @@ impl Balancer {
 }
 
 /// Returns when the instances on this node have changed; never without `holdings`.
-async fn changed(holdings: &mut Option<watch::Receiver<Holdings>>) {
+async fn changed(holdings: &mut Option<watch::Receiver<HeldInstances>>) {
     let is_open = match holdings {
         Some(holdings) => holdings.changed().await.is_ok(),
         None => false,

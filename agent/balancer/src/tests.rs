@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use skein_agent_core::Holdings;
+use skein_agent_core::HeldInstances;
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     endpoint::{BalancedPort, Endpoint, EndpointsUpdate, ServiceEndpoints},
@@ -67,7 +67,7 @@ impl Rig {
     async fn holding(
         policy: BalancePolicy,
         endpoints: &[&TestEndpoint],
-        holdings: watch::Receiver<Holdings>,
+        holdings: watch::Receiver<HeldInstances>,
     ) -> Self {
         Self::begin(policy, endpoints, |balancer| balancer.with_holdings(holdings)).await
     }

@@ -8,7 +8,7 @@ use skein_common::{InstanceId, instance::News};
 
 /// The latest report about each instance on the node. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Holdings {
+pub struct HeldInstances {
     pub news: OrdMap<InstanceId, News>,
     /// Changes when there is something that must be reported without delay.
     pub urgent: u64,

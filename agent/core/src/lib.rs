@@ -34,7 +34,7 @@ pub use container::{ContainerStatus, Health, RuntimeError, SeenContainer};
 pub use ended_instances::EndedInstances;
 pub use endpoints::EndpointTable;
 pub use engine_view::{ContainerCheck, ContainerList, Sequence};
-pub use held_instances::Holdings;
+pub use held_instances::HeldInstances;
 pub use interruption::Interruption;
 pub use probe::{ProbeOutcome, ProbeResult, ProbeRun};
 pub use reconcile::{Checkpoint, NodeState, Plan};

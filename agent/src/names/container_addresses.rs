@@ -14,11 +14,11 @@ const PATIENCE: Duration = Duration::from_millis(500);
 pub(crate) type Addresses = Arc<BTreeMap<IpAddr, ServiceId>>;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Askers {
+pub(crate) struct ContainerAddresses {
     addresses: watch::Receiver<Addresses>,
 }
 
-impl Askers {
+impl ContainerAddresses {
     pub(crate) const fn new(addresses: watch::Receiver<Addresses>) -> Self {
         Self { addresses }
     }

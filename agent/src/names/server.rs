@@ -27,7 +27,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    Askers, forward, is_own,
+    ContainerAddresses, forward, is_own,
     wire::{self, Parsed, Question},
 };
 
@@ -53,7 +53,7 @@ pub(super) struct Server {
 struct Responder {
     own: Ipv4Addr,
     zone: Arc<ArcSwap<Zone>>,
-    askers: Askers,
+    containers: ContainerAddresses,
     turn: AtomicUsize,
     waiting: Arc<Semaphore>,
 }
@@ -62,16 +62,16 @@ impl Server {
     pub(super) fn bind(
         own: Ipv4Addr,
         zone: Arc<ArcSwap<Zone>>,
-        askers: Askers,
+        containers: ContainerAddresses,
         sockets: &SocketStore,
     ) -> io::Result<Self> {
-        Self::bind_at((own, PORT).into(), zone, askers, sockets)
+        Self::bind_at((own, PORT).into(), zone, containers, sockets)
     }
 
     fn bind_at(
         address: SocketAddr,
         zone: Arc<ArcSwap<Zone>>,
-        askers: Askers,
+        containers: ContainerAddresses,
         sockets: &SocketStore,
     ) -> io::Result<Self> {
         let key = |protocol, address| SocketKey { part: ListeningPart::NameServer, protocol, address };
@@ -88,7 +88,7 @@ impl Server {
             SocketAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
         };
         let waiting = Arc::new(Semaphore::new(WAITING_MAX));
-        let responder = Arc::new(Responder { own, zone, askers, turn: AtomicUsize::new(0), waiting });
+        let responder = Arc::new(Responder { own, zone, containers, turn: AtomicUsize::new(0), waiting });
         Ok(Self { udp, tcp, responder })
     }
 
@@ -166,7 +166,7 @@ impl Responder {
     /// Returns the answer if it needs no waiting: the name is ours, and the container that asks is known.
     fn at_once(&self, question: &Question, peer: SocketAddr, limit: usize) -> Option<Vec<u8>> {
         if !is_own(peer.ip(), self.own) {
-            self.askers.known(peer.ip())?;
+            self.containers.known(peer.ip())?;
         }
         match self.look_up(question, peer) {
             Answer::NotOurs => None,
@@ -184,7 +184,7 @@ impl Responder {
     ) -> Option<Vec<u8>> {
         let is_own = is_own(peer.ip(), self.own);
         if !is_own {
-            self.askers.find(peer.ip()).await;
+            self.containers.find(peer.ip()).await;
         }
         let answer = self.look_up(question, peer);
         if answer != Answer::NotOurs {
@@ -202,7 +202,7 @@ impl Responder {
 
     fn look_up(&self, question: &Question, peer: SocketAddr) -> Answer {
         let zone = self.zone.load();
-        let asker = self.askers.known(peer.ip());
+        let asker = self.containers.known(peer.ip());
         let stack = asker.and_then(|service| zone.stack_of(service));
         zone.answer(stack, &question.name, question.kind)
     }

@@ -8,7 +8,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use skein_agent_balancer::{AppliedEndpoints, BalancerHandle};
-use skein_agent_core::{Holdings, UpdateOutcome};
+use skein_agent_core::{HeldInstances, UpdateOutcome};
 use skein_common::{
     ClusterId, NodeId, Timestamp, assignment::AssignmentUpdate, endpoint::EndpointsUpdate,
     monitoring::Monitoring,
@@ -135,7 +135,7 @@ pub(crate) struct Stream<'a, R> {
     master: &'a Master,
     inbound: Streaming<v1::SessionResponse>,
     outbox: mpsc::Sender<v1::SessionRequest>,
-    holdings: watch::Receiver<Holdings>,
+    holdings: watch::Receiver<HeldInstances>,
     welcome: Welcome,
     told: SentReports,
     /// The value of `urgent` when everything was last reported.

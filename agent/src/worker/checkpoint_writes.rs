@@ -25,7 +25,7 @@ use crate::checkpoint;
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_WHEN_FAILING: Duration = Duration::from_secs(5);
 
-pub(super) struct Journal {
+pub(super) struct CheckpointWriter {
     /// `None` = nothing is saved.
     folder: Option<PathBuf>,
     /// Grows with every change of the state.
@@ -41,7 +41,7 @@ pub(super) struct Journal {
     failing: bool,
 }
 
-impl Journal {
+impl CheckpointWriter {
     pub(super) fn new(folder: Option<&Path>) -> Self {
         Self {
             folder: folder.map(Path::to_owned),

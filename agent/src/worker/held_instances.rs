@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use skein_agent_core::{Holdings, NodeState, reconcile::is_passing};
+use skein_agent_core::{HeldInstances, NodeState, reconcile::is_passing};
 use skein_common::{
     InstanceId,
     instance::{News, Phase},
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::{names::Addresses, usage::RunningContainer};
 
 pub(super) struct Publisher {
-    holdings: watch::Sender<Holdings>,
+    holdings: watch::Sender<HeldInstances>,
     running: watch::Sender<Arc<[RunningContainer]>>,
     addresses: watch::Sender<Addresses>,
     /// Instances whose reports wait until this version of the checkpoint is on disk.
@@ -28,7 +28,7 @@ impl Publisher {
     pub(super) fn new() -> Self {
         let running: Arc<[RunningContainer]> = Arc::from([]);
         Self {
-            holdings: watch::Sender::new(Holdings::default()),
+            holdings: watch::Sender::new(HeldInstances::default()),
             running: watch::Sender::new(running),
             addresses: watch::Sender::new(Arc::default()),
             held: BTreeMap::new(),
@@ -36,7 +36,7 @@ impl Publisher {
         }
     }
 
-    pub(super) fn holdings(&self) -> watch::Receiver<Holdings> {
+    pub(super) fn holdings(&self) -> watch::Receiver<HeldInstances> {
         self.holdings.subscribe()
     }
 
@@ -143,7 +143,7 @@ impl Publisher {
 }
 
 /// Returns whether anything was new.
-fn update(holdings: &mut Holdings, instance: InstanceId, news: Option<News>) -> bool {
+fn update(holdings: &mut HeldInstances, instance: InstanceId, news: Option<News>) -> bool {
     let before = holdings.news.get(&instance);
     if before == news.as_ref() {
         return false;

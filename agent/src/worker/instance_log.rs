@@ -11,12 +11,12 @@ use skein_common::{
 };
 
 #[derive(Debug, Default)]
-pub(super) struct NewsLog {
+pub(super) struct InstanceLog {
     /// What was logged last for each instance: attempt, phase, whether it serves, message.
     said: BTreeMap<InstanceId, (u32, Phase, bool, String)>,
 }
 
-impl NewsLog {
+impl InstanceLog {
     /// An earlier run of the agent has logged what the checkpoint contains.
     pub(super) fn remember(&mut self, state: &NodeState) {
         for instance in state.held() {

@@ -84,7 +84,7 @@ impl Running {
         assert_eq!(self.handle.assign(update).await, Some(UpdateOutcome::Accepted));
     }
 
-    async fn wait(&self, what: impl Fn(&Holdings) -> bool) -> Holdings {
+    async fn wait(&self, what: impl Fn(&HeldInstances) -> bool) -> HeldInstances {
         let mut holdings = self.handle.holdings();
         let found = time::timeout(SOON, holdings.wait_for(|holdings| what(holdings))).await;
         match found {
@@ -103,14 +103,14 @@ impl Running {
     }
 }
 
-fn progress(holdings: &Holdings, number: u64) -> Option<(u32, Phase)> {
+fn progress(holdings: &HeldInstances, number: u64) -> Option<(u32, Phase)> {
     match holdings.news.get(&id(number))? {
         News::Observed(observed) => Some((observed.progress.attempt, observed.progress.phase)),
         News::Gone => None,
     }
 }
 
-fn is_gone(holdings: &Holdings, number: u64) -> bool {
+fn is_gone(holdings: &HeldInstances, number: u64) -> bool {
     holdings.news.get(&id(number)) == Some(&News::Gone)
 }
 
@@ -125,7 +125,7 @@ async fn a_node_without_masters_tries_again_what_it_could_not_start() {
             running.connection.send_replace(Connection::default());
         }
         running.set(vec![assignment(1, Desired::Run)]).await;
-        let says = |holdings: &Holdings| match holdings.news.get(&id(1)) {
+        let says = |holdings: &HeldInstances| match holdings.news.get(&id(1)) {
             Some(News::Observed(observed)) => Some(observed.message.clone()),
             Some(News::Gone) | None => None,
         };

@@ -14,7 +14,7 @@ use skein_agent::{
     agent::{Agent, AgentConfig, AgentHandle},
     runtime::{ContainerRuntime, fake::FakeRuntime},
 };
-use skein_agent_core::Holdings;
+use skein_agent_core::HeldInstances;
 use skein_common::{
     ClusterId, InstanceId, Resources, ServiceId,
     assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
@@ -359,7 +359,8 @@ pub fn config(masters: &[&Master], folder: &Path) -> AgentConfig {
 
 /// Until the agent itself holds this.
 pub async fn wait_held(agent: &AgentHandle, number: u64, attempt: u32, phase: Phase) {
-    let is_so = |held: &Holdings| held.news.get(&id(number)).and_then(progress) == Some((attempt, phase));
+    let is_so =
+        |held: &HeldInstances| held.news.get(&id(number)).and_then(progress) == Some((attempt, phase));
     let mut holdings = agent.holdings();
     within(&format!("instance {number} at {attempt} {phase}"), holdings.wait_for(is_so)).await.unwrap();
 }

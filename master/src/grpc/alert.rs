@@ -41,7 +41,7 @@ impl AlertService for Api {
     }
 
     async fn list_rules(&self, request: Request<v1::ListRulesRequest>) -> Answer<v1::ListRulesResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             AlertServiceClient::new(leader).list_rules(request).await
         });
         match answer.await? {
@@ -134,7 +134,7 @@ impl AlertService for Api {
         request: Request<v1::TestReceiverRequest>,
     ) -> Answer<v1::TestReceiverResponse> {
         decode::reference("receiver", &request.get_ref().receiver).map_err(CallError::from)?;
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             AlertServiceClient::new(leader).test_receiver(request).await
         });
         match answer.await? {

@@ -49,7 +49,7 @@ impl AutoscaleService for Api {
         &self,
         request: Request<v1::AutoscaleStatusRequest>,
     ) -> Answer<v1::AutoscaleStatusResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             AutoscaleServiceClient::new(leader).status(request).await
         });
         match answer.await? {
@@ -80,7 +80,7 @@ impl AutoscaleService for Api {
         request: Request<v1::ExplainAutoscaleRequest>,
     ) -> Answer<v1::ExplainAutoscaleResponse> {
         decode::reference("service", &request.get_ref().service).map_err(CallError::from)?;
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             AutoscaleServiceClient::new(leader).explain(request).await
         });
         match answer.await? {

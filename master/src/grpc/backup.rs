@@ -80,7 +80,7 @@ impl BackupService for Api {
         request: Request<v1::ListBackupsRequest>,
     ) -> Answer<v1::ListBackupsResponse> {
         if request.get_ref().consistency() != v1::Consistency::Stale {
-            let asked = self.proxy.ask(&request, |leader, request| async move {
+            let asked = self.forwarder.ask(&request, |leader, request| async move {
                 let client = BackupServiceClient::new(leader);
                 client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).list_backups(request).await
             });

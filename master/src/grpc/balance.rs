@@ -29,7 +29,7 @@ const NAMED_NODES: usize = 3;
 #[tonic::async_trait]
 impl BalanceService for Api {
     async fn get_balance(&self, request: Request<v1::GetBalanceRequest>) -> Answer<v1::GetBalanceResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             BalanceServiceClient::new(leader).get_balance(request).await
         });
         match answer.await? {

@@ -42,7 +42,7 @@ use crate::{
     },
     current_call,
     grpc::{
-        forward_to_leader::{Answerer, Proxy, hand_on},
+        forward_to_leader::{Answerer, Forwarder, hand_on},
         read,
     },
     sessions::registry::{Mailbox, Registry},
@@ -67,14 +67,14 @@ pub type ExecStream = Pin<Box<dyn Stream<Item = Answer> + Send>>;
 #[derive(Debug)]
 pub struct ExecCalls {
     store: Store,
-    proxy: Proxy,
+    forwarder: Forwarder,
     permits: Arc<Semaphore>,
 }
 
 impl ExecCalls {
     #[must_use]
-    pub fn new(store: Store, proxy: Proxy) -> Self {
-        Self { store, proxy, permits: Arc::new(Semaphore::new(MAX_CALLS)) }
+    pub fn new(store: Store, forwarder: Forwarder) -> Self {
+        Self { store, forwarder, permits: Arc::new(Semaphore::new(MAX_CALLS)) }
     }
 
     /// Starts one call.
@@ -85,7 +85,7 @@ impl ExecCalls {
         Box::pin(async move {
             let permit = self.permits.clone().try_acquire_owned();
             let permit = permit.map_err(|_| CallError::TooMany { what: "commands", limit: MAX_CALLS })?;
-            let answers: ExecStream = match self.proxy.answerer_apart(&request).await? {
+            let answers: ExecStream = match self.forwarder.answerer_apart(&request).await? {
                 Answerer::There(channel) => Box::pin(pass_on(channel, request.into_inner()).await?),
                 Answerer::Here(leader) => {
                     let mut requests = request.into_inner();

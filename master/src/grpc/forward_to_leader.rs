@@ -65,7 +65,7 @@ struct LeaderChannel {
 
 /// Forwards calls to the leader.
 #[derive(Debug, Clone)]
-pub struct Proxy {
+pub struct Forwarder {
     store: Store,
     leader: LeaderHandle,
     security: Security,
@@ -73,7 +73,7 @@ pub struct Proxy {
     channel: Arc<Mutex<Option<LeaderChannel>>>,
 }
 
-impl Proxy {
+impl Forwarder {
     #[must_use]
     pub fn new(store: Store, leader: LeaderHandle, security: Security) -> Self {
         Self { store, leader, security, channel: Arc::default() }
@@ -93,7 +93,7 @@ impl Proxy {
         self.ask_over(request, |address| self.channel(address), call).await
     }
 
-    /// Like [`Proxy::ask`], but over a separate connection. A caller that does not read its stream fills the window of
+    /// Like [`Forwarder::ask`], but over a separate connection. A caller that does not read its stream fills the window of
     /// its connection, and would delay every other call on it.
     pub async fn ask_apart<T, R, F>(
         &self,

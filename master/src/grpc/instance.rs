@@ -89,7 +89,7 @@ impl InstanceService for Api {
                 .try_services()
                 .map_or_else(BTreeMap::new, |leader| leader.measurements.usage.measured())
         } else {
-            let answer = self.proxy.ask(&request, |leader, request| async move {
+            let answer = self.forwarder.ask(&request, |leader, request| async move {
                 InstanceServiceClient::new(leader).explain(request).await
             });
             match answer.await? {

@@ -32,7 +32,7 @@ use crate::{
         logs::{AgentLogs, LogStreams, next_message},
     },
     grpc::{
-        forward_to_leader::{Answerer, Proxy, end_of_answer},
+        forward_to_leader::{Answerer, Forwarder, end_of_answer},
         read,
     },
     sessions::registry::Mailbox,
@@ -127,14 +127,14 @@ async fn hand_over_lines(
 #[derive(Debug)]
 pub struct LogCalls {
     store: Store,
-    proxy: Proxy,
+    forwarder: Forwarder,
     permits: Arc<Semaphore>,
 }
 
 impl LogCalls {
     #[must_use]
-    pub fn new(store: Store, proxy: Proxy) -> Self {
-        Self { store, proxy, permits: Arc::new(Semaphore::new(MAX_CALLS)) }
+    pub fn new(store: Store, forwarder: Forwarder) -> Self {
+        Self { store, forwarder, permits: Arc::new(Semaphore::new(MAX_CALLS)) }
     }
 
     /// Starts one call.
@@ -146,7 +146,7 @@ impl LogCalls {
             let permit = self.permits.clone().try_acquire_owned();
             let permit =
                 permit.map_err(|_| CallError::TooMany { what: "calls for logs", limit: MAX_CALLS })?;
-            let answer = self.proxy.ask_apart(&request, |leader, request| async move {
+            let answer = self.forwarder.ask_apart(&request, |leader, request| async move {
                 InstanceServiceClient::new(leader).stream_logs(request).await
             });
             let lines: LogStream = match answer.await? {

@@ -31,7 +31,7 @@ impl MetricsService for Api {
         &self,
         request: Request<v1::QueryMetricsRequest>,
     ) -> Answer<v1::QueryMetricsResponse> {
-        let asked = self.proxy.ask(&request, |leader, request| async move {
+        let asked = self.forwarder.ask(&request, |leader, request| async move {
             let client = MetricsServiceClient::new(leader);
             client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).query_metrics(request).await
         });

@@ -32,7 +32,7 @@ impl PoolService for Api {
 
     async fn get_pool(&self, request: Request<v1::GetPoolRequest>) -> Answer<v1::GetPoolResponse> {
         decode::reference("pool", &request.get_ref().pool).map_err(CallError::from)?;
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             PoolServiceClient::new(leader).get_pool(request).await
         });
         match answer.await? {
@@ -46,7 +46,7 @@ impl PoolService for Api {
     }
 
     async fn list_pools(&self, request: Request<v1::ListPoolsRequest>) -> Answer<v1::ListPoolsResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             PoolServiceClient::new(leader).list_pools(request).await
         });
         match answer.await? {
@@ -115,7 +115,7 @@ impl PoolService for Api {
         &self,
         request: Request<v1::SimulatePoolsRequest>,
     ) -> Answer<v1::SimulatePoolsResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             PoolServiceClient::new(leader).simulate_pools(request).await
         });
         match answer.await? {

@@ -24,7 +24,7 @@ impl Api {
         &self,
         request: &Request<v1::GetRecoveryRequest>,
     ) -> Answer<v1::GetRecoveryResponse> {
-        let asked = self.proxy.ask(request, |leader, request| async move {
+        let asked = self.forwarder.ask(request, |leader, request| async move {
             let client = BackupServiceClient::new(leader);
             client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).get_recovery(request).await
         });
@@ -43,7 +43,7 @@ impl Api {
         &self,
         request: &Request<v1::FinishRecoveryRequest>,
     ) -> Answer<v1::FinishRecoveryResponse> {
-        let asked = self.proxy.ask(request, |leader, request| async move {
+        let asked = self.forwarder.ask(request, |leader, request| async move {
             let client = BackupServiceClient::new(leader);
             client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).finish_recovery(request).await
         });

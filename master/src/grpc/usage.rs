@@ -26,7 +26,7 @@ impl UsageService for Api {
         &self,
         request: Request<v1::ListNodeUsageRequest>,
     ) -> Answer<v1::ListNodeUsageResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             UsageServiceClient::new(leader).list_node_usage(request).await
         });
         match answer.await? {
@@ -41,7 +41,7 @@ impl UsageService for Api {
         &self,
         request: Request<v1::ListInstanceUsageRequest>,
     ) -> Answer<v1::ListInstanceUsageResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             UsageServiceClient::new(leader).list_instance_usage(request).await
         });
         match answer.await? {
@@ -60,7 +60,7 @@ impl UsageService for Api {
         &self,
         request: Request<v1::ListServiceUsageRequest>,
     ) -> Answer<v1::ListServiceUsageResponse> {
-        let answer = self.proxy.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.ask(&request, |leader, request| async move {
             UsageServiceClient::new(leader).list_service_usage(request).await
         });
         match answer.await? {

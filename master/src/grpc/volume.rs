@@ -51,7 +51,7 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// Asks the leader, or finds out that this master is it.
 macro_rules! ask {
     ($api:expr, $ask:ident, $request:expr, $method:ident) => {
-        $api.proxy
+        $api.forwarder
             .$ask(&$request, |leader, request| async move {
                 let client = VolumeServiceClient::new(leader);
                 client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).$method(request).await

@@ -60,7 +60,7 @@ const NEWS_WITHIN: Duration = Duration::from_millis(500);
 
 /// Passes on only calls that are allowed.
 #[derive(Debug)]
-pub(super) struct Guard {
+pub(super) struct AccessCheck {
     store: Store,
     security: Security,
     access: watch::Receiver<Arc<AccessState>>,
@@ -131,7 +131,7 @@ pub async fn end_plain_text(
     }
 }
 
-impl Guard {
+impl AccessCheck {
     pub(super) fn new(
         store: Store,
         security: Security,
@@ -142,10 +142,10 @@ impl Guard {
     }
 
     pub(super) fn before(self, services: Handler) -> Handler {
-        let guard = Arc::new(self);
+        let check = Arc::new(self);
         Handler::new(move |request| {
-            let (guard, services) = (guard.clone(), services.clone());
-            Box::pin(async move { Ok(guard.pass(request, &services).await) })
+            let (check, services) = (check.clone(), services.clone());
+            Box::pin(async move { Ok(check.pass(request, &services).await) })
         })
     }
 

@@ -1,6 +1,6 @@
 //! Serves the API and the cluster port of a master, and its own socket.
 //!
-//! Invariant: every call of the API passes the guard, on whichever of the three it arrives.
+//! Invariant: every call of the API passes the access check, on whichever of the three it arrives.
 //! Deliberately not here: which services there are (`server.rs`), handshakes (`listener.rs`).
 
 use std::{
@@ -23,7 +23,7 @@ use tonic::body::Body;
 
 use super::{
     StartError,
-    access_check::{self, Guard},
+    access_check::{self, AccessCheck},
     audit::Audit,
     routes::{Answer, Handler, Routes},
     status_codes,
@@ -67,12 +67,12 @@ pub(super) struct Serving {
     pub(super) stop: CancellationToken,
 }
 
-/// What all guards follow.
+/// What all access checks follow.
 pub(super) struct Access(watch::Receiver<Arc<AccessState>>);
 
 impl Serving {
     /// Follows what the cluster stores about access.
-    pub(super) fn guard(&self, data_dir: &Path) -> Access {
+    pub(super) fn follow_access(&self, data_dir: &Path) -> Access {
         let (sender, access) = watch::channel(self.store.snapshot().shared_access());
         self.tracker.spawn(access_check::follow(self.store.clone(), sender, self.stop.clone()).boxed());
         let ending = access_check::end_plain_text(
@@ -88,22 +88,22 @@ impl Serving {
         Access(access)
     }
 
-    fn guarded(&self, access: &Access, routes: Routes) -> Handler {
+    fn checked(&self, access: &Access, routes: Routes) -> Handler {
         let (store, security) = (self.store.clone(), self.security.clone());
-        let guard = Guard::new(store, security, access.0.clone(), self.audit.clone());
-        guard.before(status_codes::corrected(routes.into_handler()))
+        let check = AccessCheck::new(store, security, access.0.clone(), self.audit.clone());
+        check.before(status_codes::corrected(routes.into_handler()))
     }
 
     /// Serves agents, users and programs.
     pub(super) fn open_api(&self, access: &Access, listener: TcpListener) -> JoinHandle<()> {
         let incoming = listener::accept(listener, Port::Api, self.security.clone(), self.stop.clone());
-        serve(incoming, self.guarded(access, self.routes.clone()), API_FRAME_BYTES, self.stop.clone())
+        serve(incoming, self.checked(access, self.routes.clone()), API_FRAME_BYTES, self.stop.clone())
     }
 
     /// Serves root on this machine.
     pub(super) fn open_socket(&self, access: &Access, path: &Path) -> Result<(), StartError> {
         let incoming = listener::accept_local(own_socket(path)?, self.stop.clone());
-        let service = self.guarded(access, self.routes.clone());
+        let service = self.checked(access, self.routes.clone());
         let served = serve(incoming, service, API_FRAME_BYTES, self.stop.clone());
         let (stopped, path) = (self.stop.clone(), path.to_owned());
         self.tracker.spawn(
@@ -125,16 +125,22 @@ impl Serving {
         listener: TcpListener,
         stop: CancellationToken,
     ) -> JoinHandle<()> {
-        let incoming = listener::accept(listener, Port::Cluster, self.security.clone(), stop.clone());
-        let raft = RaftServer::service(self.store.clone());
         if !self.security.has_key() {
-            let raft = status_codes::corrected(Routes::default().with(raft).into_handler());
-            return serve(incoming, raft, CLUSTER_FRAME_BYTES, stop);
+            return serve_raft(self.store.clone(), listener, stop);
         }
+        let incoming = listener::accept(listener, Port::Cluster, self.security.clone(), stop.clone());
         // Masters forward calls of their users over this port, where they can say for whom.
-        let routes = self.routes.clone().with(raft);
-        serve(incoming, self.guarded(access, routes), CLUSTER_FRAME_BYTES, stop)
+        let routes = self.routes.clone().with(RaftServer::service(self.store.clone()));
+        serve(incoming, self.checked(access, routes), CLUSTER_FRAME_BYTES, stop)
     }
+}
+
+/// Serves the cluster port of a master without a cluster key: only Raft, in plain text. After `stop`, the task ends when
+/// the open calls have.
+pub fn serve_raft(store: Store, listener: TcpListener, stop: CancellationToken) -> JoinHandle<()> {
+    let incoming = listener::accept(listener, Port::Cluster, Security::default(), stop.clone());
+    let routes = Routes::default().with(RaftServer::service(store));
+    serve(incoming, status_codes::corrected(routes.into_handler()), CLUSTER_FRAME_BYTES, stop)
 }
 
 /// Opens this master's own socket, which only its own user and root can use.

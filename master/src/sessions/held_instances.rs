@@ -24,10 +24,10 @@ type Held = BTreeMap<InstanceId, HeldInstance>;
 
 /// What the agents hold, by node.
 #[derive(Debug, Default)]
-pub struct Holdings(Mutex<BTreeMap<NodeId, NodeHoldings>>);
+pub struct HeldInstances(Mutex<BTreeMap<NodeId, HeldByNode>>);
 
 #[derive(Debug)]
-struct NodeHoldings {
+struct HeldByNode {
     held: Held,
     /// Begin of the session.
     since: Instant,
@@ -35,8 +35,8 @@ struct NodeHoldings {
     is_complete: bool,
 }
 
-impl Holdings {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeHoldings>> {
+impl HeldInstances {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, HeldByNode>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -44,7 +44,7 @@ impl Holdings {
     pub fn begin(&self, node: NodeId, reports: &[InstanceReport]) {
         let mut held = Held::new();
         update(&mut held, node, reports);
-        self.lock().insert(node, NodeHoldings { held, since: Instant::now(), is_complete: false });
+        self.lock().insert(node, HeldByNode { held, since: Instant::now(), is_complete: false });
     }
 
     /// The agent reports changes.
@@ -84,7 +84,7 @@ impl Holdings {
     /// The nodes that have told everything they hold.
     #[must_use]
     pub fn complete(&self, now: Instant) -> BTreeSet<NodeId> {
-        let is_complete = |known: &NodeHoldings| {
+        let is_complete = |known: &HeldByNode| {
             known.is_complete || now.saturating_duration_since(known.since) >= ASSIGNMENTS_WITHIN
         };
         self.lock().iter().filter(|(_, known)| is_complete(known)).map(|(node, _)| *node).collect()
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_node_is_complete_when_it_has_sent_its_assignments_or_never_will() {
-        let (holdings, new, old) = (Holdings::default(), NodeId::from_random(1), NodeId::from_random(2));
+        let (holdings, new, old) = (HeldInstances::default(), NodeId::from_random(1), NodeId::from_random(2));
         holdings.begin(new, &[]);
         holdings.begin(old, &[]);
         let now = Instant::now();

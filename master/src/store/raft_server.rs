@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
 };
 
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream};
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
 use prost::bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -18,12 +18,10 @@ use skein_proto::v1::{
     self,
     raft_service_server::{RaftService, RaftServiceServer},
 };
-use tokio::{net::TcpListener, sync::Semaphore};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Semaphore;
 use tonic::{
     Request, Response, Status, Streaming,
     metadata::{MetadataMap, MetadataValue},
-    transport::{Server, server::TcpIncoming},
 };
 
 use crate::raft::{
@@ -33,15 +31,11 @@ use crate::raft::{
         Transferred, Voted,
     },
     identity::Formation,
-    network::peers::{
-        CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES,
-        MEMBER_KEY, TARGET_KEY,
-    },
+    network::peers::{CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, MAX_MESSAGE_BYTES, MEMBER_KEY, TARGET_KEY},
 };
 use crate::{
     clock,
     store::{Attempt, Change, Committed, MembershipError, Store},
-    write_coalescing::Gathered,
 };
 
 mod receive;
@@ -63,27 +57,6 @@ impl RaftServer {
         RaftServiceServer::new(server)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
-    }
-
-    /// For a store without a master around it, as in tests.
-    /// Serves the cluster port until `stop`, then lets open calls finish, as those of a stopped store do.
-    pub async fn serve(
-        store: Store,
-        listener: TcpListener,
-        stop: CancellationToken,
-    ) -> Result<(), tonic::transport::Error> {
-        Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .initial_stream_window_size(Some(4 << 20))
-            .initial_connection_window_size(Some(8 << 20))
-            .serve_with_incoming_shutdown(
-                Self::service(store),
-                // Without `TCP_NODELAY` every small message waits for the acknowledgement of the previous one.
-                TcpIncoming::from(listener).with_nodelay(Some(true)).map_ok(Gathered::new),
-                stop.cancelled_owned(),
-            )
-            .await
     }
 
     /// Checks that the caller may talk to this master, and returns the caller's number.

@@ -12,7 +12,8 @@ use futures_util::{StreamExt as _, stream};
 use skein_common::{NodeId, Resources, Revision, Timestamp, node::NodeDescription};
 use skein_master::{
     raft::identity::Formation,
-    store::{FatalHandler, MemberNode, RaftServer, Role, Store, StoreOptions, Timing},
+    server::serve_raft,
+    store::{FatalHandler, MemberNode, Role, Store, StoreOptions, Timing},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
@@ -145,8 +146,7 @@ impl Cluster {
         (self.configure)(&mut options);
         let store = Store::open(options).await.unwrap();
         let stop = CancellationToken::new();
-        let serve = RaftServer::serve(store.clone(), listener, stop.clone());
-        let served = tokio::spawn(async move { serve.await.unwrap() });
+        let served = serve_raft(store.clone(), listener, stop.clone());
         place.running = Some(Running { store, stop, served });
     }
 

@@ -1,6 +1,6 @@
 //! Tests that an instance that ended on this node gets no requests, whatever the masters say.
 
-use skein_agent_core::Holdings;
+use skein_agent_core::HeldInstances;
 use skein_common::{
     Timestamp,
     instance::{News, Observed, Phase, Progress},
@@ -9,9 +9,9 @@ use tokio::sync::watch;
 
 use super::{Rig, TestEndpoint, http};
 
-fn holding(endpoint: &TestEndpoint, attempt: u32, phase: Phase) -> Holdings {
+fn holding(endpoint: &TestEndpoint, attempt: u32, phase: Phase) -> HeldInstances {
     let news = News::Observed(Observed::of(Progress { attempt, phase }, Timestamp::default()));
-    Holdings { news: [(endpoint.instance, news)].into_iter().collect(), ..Holdings::default() }
+    HeldInstances { news: [(endpoint.instance, news)].into_iter().collect(), ..HeldInstances::default() }
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn who_ended_here_gets_nothing_until_it_runs_again() {
         settles(is_asked).await;
     }
     // An instance that is unknown here may run on another node.
-    holds.send_replace(Holdings::default());
+    holds.send_replace(HeldInstances::default());
     settles(true).await;
     rig.stop().await;
 }

@@ -40,10 +40,10 @@ impl Rig {
         let (known, addresses) = watch::channel(Arc::default());
         let zone: Arc<ArcSwap<Zone>> = Arc::default();
         zone.store(Arc::new(Zone::new(&[service(1, "", "web"), service(2, "shop", "shop_web")])));
-        let askers = Askers::new(addresses);
+        let containers = ContainerAddresses::new(addresses);
         let server = loop {
             let at = (Ipv4Addr::LOCALHOST, 0).into();
-            match Server::bind_at(at, Arc::clone(&zone), askers.clone(), &SocketStore::default()) {
+            match Server::bind_at(at, Arc::clone(&zone), containers.clone(), &SocketStore::default()) {
                 // The port is free for TCP, but in use for UDP.
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 server => break server.unwrap(),
@@ -159,7 +159,9 @@ async fn questions_that_arrive_while_the_agent_restarts_are_answered() {
     let manager = ServiceManager::at("@skein-test-nothing-listens");
     let sockets = SocketStore::new(manager, stored.into());
     let zone = Arc::new(ArcSwap::from_pointee(Zone::new(&[service(1, "", "web")])));
-    let server = Server::bind_at(at, zone, Askers::new(watch::channel(Arc::default()).1), &sockets).unwrap();
+    let server =
+        Server::bind_at(at, zone, ContainerAddresses::new(watch::channel(Arc::default()).1), &sockets)
+            .unwrap();
     let stop = CancellationToken::new();
     let serving = tokio::spawn(server.run(stop.clone()));
     let mut answer = [0; 512];

@@ -57,8 +57,8 @@ const TURN_EVERY: Duration = Duration::from_millis(300);
 /// A clock reading that is older than this is ignored.
 const CLOCK_AGE: Duration = Duration::from_secs(10);
 /// A peer that hangs, or a link that drops everything, is detected after the sum of these two.
-pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
-pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub type Client = RaftServiceClient<InterceptedService<Channel, Headers>>;
 
