@@ -308,9 +308,8 @@ fn wire<R: ContainerRuntime>(
     close_unserved(&sockets, config.proxy.is_some(), names.is_some());
     if let Some((config, names)) = &names {
         runtime.resolve_with(Resolver::Expected);
-        let containers = ContainerAddresses::new(handle.addresses());
-        let server =
-            NameServer::new(*config, names.clone(), containers, Arc::clone(&runtime), sockets.clone());
+        let clients = ContainerAddresses::new(handle.addresses());
+        let server = NameServer::new(*config, names.clone(), clients, Arc::clone(&runtime), sockets.clone());
         tracker.spawn(server.run(stop.clone()).instrument(span.clone()).boxed());
     }
     let balancer = config.proxy.map(|proxy| {

@@ -4,7 +4,7 @@
 //! do.
 //! Deliberately not here: which role a command needs (`skein-master-state`), cryptography (`skein-security`).
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +98,7 @@ pub enum Caller {
     Anybody,
     /// Root on a master, through the master's own socket. May do everything.
     Root,
-    User(User),
+    User(Arc<User>),
     Node(NodeId),
     /// No token and no key. Only public calls are answered.
     Unknown,

@@ -3,6 +3,8 @@
 //!
 //! Invariant: only `apply` creates events, so every master has the same ones.
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{InstanceId, NodeId, Revision, ServiceId, Timestamp};
@@ -16,7 +18,7 @@ pub struct Event {
     pub at: Timestamp,
     pub severity: Severity,
     /// Short CamelCase name of the kind, stable for scripts: `NodeDown`, `InstanceRestarted`.
-    pub reason: String,
+    pub reason: Cow<'static, str>,
     pub subject: Subject,
     /// A sentence for the user.
     pub message: String,

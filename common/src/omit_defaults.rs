@@ -1,34 +1,48 @@
 //! Leaves default values out of log entries, which would otherwise mostly consist of them.
 //!
 //! Invariant: a field may use [`is_left_out`] only if version 0.1 reads it with `#[serde(default)]`, because masters of
-//! that version may read the entry during an upgrade.
+//! that version may read the entry during an upgrade. Other fields use [`is_left_out_since_0_2`].
 //! Deliberately not here: values that are compared by their bytes. They contain all fields, so that masters of all
 //! versions compute the same fingerprint for a repeated request.
 
 use std::cell::Cell;
 
+/// The oldest version that must be able to read an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OldestReader {
+    V0_1,
+    V0_2,
+}
+
 thread_local! {
-    static IS_COMPACT: Cell<bool> = const { Cell::new(false) };
+    /// `None` while all fields are written.
+    static READER: Cell<Option<OldestReader>> = const { Cell::new(None) };
 }
 
 /// Restores the earlier setting, also after a panic.
-struct Before(bool);
+struct Before(Option<OldestReader>);
 
 impl Drop for Before {
     fn drop(&mut self) {
-        IS_COMPACT.set(self.0);
+        READER.set(self.0);
     }
 }
 
-/// Runs `encode`, which leaves out the default values of fields that use [`is_left_out`].
+/// Runs `encode`, which leaves out the default values that `reader` fills in by itself.
 #[must_use]
-pub fn compactly<T>(encode: impl FnOnce() -> T) -> T {
-    let _before = Before(IS_COMPACT.replace(true));
+pub fn without_defaults<T>(reader: OldestReader, encode: impl FnOnce() -> T) -> T {
+    let _before = Before(READER.replace(Some(reader)));
     encode()
 }
 
 /// The condition for `skip_serializing_if`.
 #[must_use]
 pub fn is_left_out<T: Default + PartialEq>(value: &T) -> bool {
-    IS_COMPACT.get() && *value == T::default()
+    READER.get().is_some() && *value == T::default()
+}
+
+/// Like [`is_left_out`], for fields that version 0.1 requires.
+#[must_use]
+pub fn is_left_out_since_0_2<T: Default + PartialEq>(value: &T) -> bool {
+    READER.get() == Some(OldestReader::V0_2) && *value == T::default()
 }

@@ -56,7 +56,11 @@ pub use self::update::{
     UpdatePolicy,
 };
 pub use crate::placement::PlacementPolicy;
-use crate::{Resources, config::ConfigMount, omit_defaults::is_left_out};
+use crate::{
+    Resources,
+    config::ConfigMount,
+    omit_defaults::{is_left_out, is_left_out_since_0_2},
+};
 
 /// Time from SIGTERM to SIGKILL when the spec sets none (the default of Docker and Swarm).
 pub const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
@@ -74,17 +78,24 @@ pub const DEFAULT_REPLICAS: u32 = 1;
 pub struct Generation(pub u64);
 
 /// What the user wants to run.
+///
+/// Large parts that most services lack are boxed, because masters copy and keep a spec for each change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 63 characters.
     pub name: String,
     /// Labels of the service. A change needs no restart.
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub labels: BTreeMap<String, String>,
     pub mode: Mode,
     pub container: ContainerSpec,
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub resources: ResourceRequirements,
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub restart: RestartPolicy,
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub placement: PlacementPolicy,
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub ports: Vec<PortSpec>,
     /// Changing it needs no restart.
     #[serde(default, skip_serializing_if = "is_left_out")]
@@ -112,7 +123,7 @@ pub struct ServiceSpec {
     pub routes: Vec<Route>,
     /// `None` = the number of replicas in `mode`. Changing it needs no restart.
     #[serde(default, skip_serializing_if = "is_left_out")]
-    pub autoscale: Option<AutoscalePolicy>,
+    pub autoscale: Option<Box<AutoscalePolicy>>,
     /// Additional names within the stack. Several services can have the same one. Changing them needs no restart.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub aliases: Vec<String>,
@@ -122,7 +133,7 @@ pub struct ServiceSpec {
     pub monitoring_interval: Option<Duration>,
     /// How its volumes are backed up; `None` = only by hand. Changing it needs no restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backup: Option<BackupPolicy>,
+    pub backup: Option<Box<BackupPolicy>>,
 }
 
 /// How many instances run, and where.
@@ -168,26 +179,35 @@ impl Mode {
 pub struct ContainerSpec {
     pub image: String,
     /// Replaces the image's ENTRYPOINT when not empty.
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub entrypoint: Vec<String>,
     /// Replaces the image's CMD when not empty.
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub command: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub environment: BTreeMap<String, String>,
     /// Variables of the image that are removed for the container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_environment: BTreeSet<String>,
     /// Docker labels of the container; `io.skein.` is reserved.
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub labels: BTreeMap<String, String>,
     /// `user`, `uid`, `user:group` or `uid:gid`; empty = the image's.
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub user: String,
     /// Absolute path; empty = the image's.
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub working_dir: String,
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub mounts: Vec<Mount>,
     /// `None` = the image's HEALTHCHECK, if it has one.
-    pub healthcheck: Option<Healthcheck>,
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    pub healthcheck: Option<Box<Healthcheck>>,
     /// Health probes of the agent, in addition to Docker's health check.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub probes: Probes,
     /// Name or number of the signal that stops the process; empty = the image's, or else SIGTERM.
+    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub stop_signal: String,
     /// Time from the stop signal to SIGKILL.
     pub stop_grace: Duration,

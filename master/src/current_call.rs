@@ -25,9 +25,10 @@ impl Call {
         Arc::new(Self { caller, object: Mutex::default() })
     }
 
+    /// Returns the object once, after the call.
     #[must_use]
-    pub fn object(&self) -> String {
-        self.object.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn take_object(&self) -> String {
+        std::mem::take(&mut self.object.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

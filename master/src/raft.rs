@@ -13,8 +13,11 @@ use std::{
 
 use prost::bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use skein_common::{Timestamp, omit_defaults::compactly};
-use skein_master_state::{Command, CommandKind, Outcome, Rejection};
+use skein_common::{
+    Timestamp,
+    omit_defaults::{OldestReader, without_defaults},
+};
+use skein_master_state::{Command, CommandKind, Level, Outcome, Rejection};
 
 pub mod codec;
 pub mod digest;
@@ -110,9 +113,11 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Encodes a command as MessagePack with named fields, without most default values.
-    pub fn encode(command: Command) -> Result<Self, rmp_serde::encode::Error> {
-        let bytes = compactly(|| command.to_bytes())?;
+    /// Encodes a command as MessagePack with named fields, without the default values that all masters of a cluster at
+    /// `level` fill in.
+    pub fn encode(command: Command, level: Level) -> Result<Self, rmp_serde::encode::Error> {
+        let reader = if level.is_first() { OldestReader::V0_1 } else { OldestReader::V0_2 };
+        let bytes = without_defaults(reader, || command.to_bytes())?;
         Ok(Self { bytes: bytes.into(), command: Some(Arc::new(Mutex::new(Some(command)))) })
     }
 
@@ -121,7 +126,7 @@ impl Proposal {
     pub fn from_peer(bytes: Bytes, now: Timestamp) -> Result<Self, FromPeerError> {
         let command = Command::from_bytes(&bytes)?;
         if command.at > now + MAX_AHEAD {
-            return Ok(Self::encode(Command { at: now, ..command })?);
+            return Ok(Self::encode(Command { at: now, ..command }, Level::FIRST)?);
         }
         Ok(Self { bytes, command: Some(Arc::new(Mutex::new(Some(command)))) })
     }
@@ -313,7 +318,7 @@ mod tests {
             actor: skein_master_state::command::Actor::User,
             kind: skein_master_state::CommandKind::Observe { reports: Vec::new() },
         };
-        let proposal = Proposal::encode(command.clone()).unwrap();
+        let proposal = Proposal::encode(command.clone(), Level::NEWEST).unwrap();
         // The second call finds no decoded copy.
         for _ in 0..2 {
             assert_eq!(proposal.decode().unwrap(), command);
@@ -327,13 +332,21 @@ mod tests {
         special.container.init = true;
         special.placement.max_replicas_per_node = Some(2);
         special.balance.retries = 0;
-        for (spec, most) in [(plain, 500), (special, 1_200)] {
+        special.container.command = vec!["serve".to_owned()];
+        special.restart.max_attempts = Some(3);
+        for (spec, level, sizes) in [
+            // Version 0.1 requires some fields.
+            (plain.clone(), Level::FIRST, 400..500),
+            (plain, Level::SECOND, 0..200),
+            (special.clone(), Level::FIRST, 0..1_200),
+            (special, Level::SECOND, 0..1_000),
+        ] {
             let id = skein_common::ServiceId::from_random(1);
             let kind = skein_master_state::CommandKind::CreateService { id, spec: Arc::new(spec) };
             let command = Command::by(skein_master_state::command::Actor::User, kind);
             let all_fields = command.to_bytes().unwrap();
-            let proposal = Proposal::encode(command.clone()).unwrap();
-            assert!(proposal.bytes().len() < most, "{}", proposal.bytes().len());
+            let proposal = Proposal::encode(command.clone(), level).unwrap();
+            assert!(sizes.contains(&proposal.bytes().len()), "{proposal:?} at level {level}");
             assert_eq!(Proposal::from_log(proposal.bytes().clone()).decode().unwrap(), command);
             // The fingerprints of repeated requests stay the same.
             assert_eq!(command.to_bytes().unwrap(), all_fields);
@@ -371,7 +384,9 @@ mod tests {
         for (replicas, is_valid) in [(1, true), (u32::MAX, false)] {
             let kind =
                 skein_master_state::CommandKind::ScaleService { id, expected: None, replicas, stops: false };
-            let sent = Proposal::encode(Command::by(skein_master_state::command::Actor::User, kind)).unwrap();
+            let sent =
+                Proposal::encode(Command::by(skein_master_state::command::Actor::User, kind), Level::NEWEST)
+                    .unwrap();
             let proposal = Proposal::from_peer(sent.bytes().clone(), Timestamp::default()).unwrap();
             assert_eq!(proposal.check(CommandKind::check).is_ok(), is_valid);
         }

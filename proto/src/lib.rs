@@ -29,20 +29,25 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/skein.bin");
 /// whether it answers with a stream. Sorted.
 const CALLS: &[(&str, i32, bool)] = include!("../generated/access.rs");
 
-/// Returns the access that a call needs; `None` if the API has no such call.
-#[must_use]
-pub fn access_of(path: &str) -> Option<v1::Access> {
-    v1::Access::try_from(call(path)?.1).ok()
+/// A call of the API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Method {
+    /// Such as `/skein.v1.NodeService/GetNode`.
+    pub path: &'static str,
+    /// The access that it needs.
+    pub access: v1::Access,
+    /// It answers with a stream.
+    pub is_stream: bool,
 }
 
-/// Whether a call answers with a stream.
-#[must_use]
-pub fn is_stream(path: &str) -> bool {
-    call(path).is_some_and(|(.., is_stream)| *is_stream)
-}
-
-fn call(path: &str) -> Option<&'static (&'static str, i32, bool)> {
-    CALLS.binary_search_by_key(&path, |(known, ..)| known).ok().and_then(|found| CALLS.get(found))
+impl Method {
+    /// Returns `None` if the API has no such call.
+    #[must_use]
+    pub fn at(path: &str) -> Option<Self> {
+        let found = CALLS.binary_search_by_key(&path, |(known, ..)| known).ok()?;
+        let (path, access, is_stream) = *CALLS.get(found)?;
+        Some(Self { path, access: v1::Access::try_from(access).ok()?, is_stream })
+    }
 }
 
 /// All calls of the API, with the access that they need.

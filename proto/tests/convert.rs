@@ -59,7 +59,7 @@ prop_compose! {
         read_only in any::<bool>(), stop_grace in duration(), probes in probes(),
     ) -> ContainerSpec {
         ContainerSpec {
-            image, command, environment, removed_environment, labels, healthcheck, stop_grace, probes,
+            image, command, environment, removed_environment, labels, healthcheck: healthcheck.map(Box::new), stop_grace, probes,
             entrypoint: vec!["/run".into()],
             user: "1000:1000".into(),
             working_dir: "/srv".into(),
@@ -115,9 +115,9 @@ fn probes() -> impl Strategy<Value = Probes> {
         },
     );
     prop::collection::vec(prop::option::of(probe), 3).prop_map(|mut probes| Probes {
-        startup: probes.pop().unwrap(),
-        readiness: probes.pop().unwrap().map(|probe| Probe { successes: 2, ..probe }),
-        liveness: probes.pop().unwrap(),
+        startup: probes.pop().unwrap().map(Box::new),
+        readiness: probes.pop().unwrap().map(|probe| Probe { successes: 2, ..probe }).map(Box::new),
+        liveness: probes.pop().unwrap().map(Box::new),
     })
 }
 
@@ -401,10 +401,10 @@ prop_compose! {
             rollback: replicas.map(|_| UpdatePolicy { canary: 0, failure_action: FailureAction::Continue, ..update }),
             disruption: replicas.map(Disruption::MinAvailable),
             balance: balance(container_port),
-            autoscale: replicas.filter(|replicas| *replicas > 0).map(|_| autoscale(container_port)),
+            autoscale: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(autoscale(container_port))),
             aliases: replicas.map(|_| "db.internal".to_owned()).into_iter().collect(),
             monitoring_interval: replicas.map(|replicas| Duration::from_secs(1 + u64::from(replicas % 30))),
-            backup: replicas.filter(|replicas| *replicas > 0).map(|_| backup()),
+            backup: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(backup())),
         }
     }
 }
@@ -563,7 +563,7 @@ fn a_probe_is_filled_in_at_the_door() {
     let filled =
         ServiceSpec::try_from(spec(v1::Probes { startup: probes.startup, ..Default::default() })).unwrap();
     let http = ProbeTest::Http { port: 80, path: "/".into(), headers: BTreeMap::new() };
-    assert_eq!(filled.container.probes.startup, Some(Probe::new(http)));
+    assert_eq!(filled.container.probes.startup, Some(Box::new(Probe::new(http))));
 }
 
 #[test]

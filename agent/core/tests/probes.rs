@@ -35,9 +35,9 @@ fn probed(kinds: &[ProbeKind], change: impl Fn(&mut Probe)) -> Assignment {
     };
     let mut assignment = assignment(1, Desired::Run, RestartPolicy::default());
     assignment.container.probes = Probes {
-        startup: probe(ProbeKind::Startup),
-        readiness: probe(ProbeKind::Readiness),
-        liveness: probe(ProbeKind::Liveness),
+        startup: probe(ProbeKind::Startup).map(Box::new),
+        readiness: probe(ProbeKind::Readiness).map(Box::new),
+        liveness: probe(ProbeKind::Liveness).map(Box::new),
     };
     assignment
 }

@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
     let probe = Probe { timeout, ..Probe::new(test) };
-    let probes = Probes { liveness: Some(probe), ..Probes::default() };
+    let probes = Probes { liveness: Some(Box::new(probe)), ..Probes::default() };
     Arc::new(Assignment {
         instance: InstanceId::from_random(1),
         service: ServiceId::from_random(2),

@@ -184,13 +184,13 @@ pub fn with_health(
     mut config: skein_agent::runtime::ContainerConfig,
 ) -> skein_agent::runtime::ContainerConfig {
     use skein_common::service::{HealthTest, Healthcheck};
-    config.container.healthcheck = Some(Healthcheck {
+    config.container.healthcheck = Some(Box::new(Healthcheck {
         test: HealthTest::Exec(vec!["/skein-sample".to_owned(), "--healthcheck".to_owned()]),
         interval: Duration::from_millis(200),
         timeout: Duration::from_secs(5),
         retries: 2,
         start_period: Duration::ZERO,
         start_interval: Duration::ZERO,
-    });
+    }));
     with_environment(config, &[("PORT", &PORT.to_string())])
 }

@@ -99,7 +99,8 @@ fn probed(probes: Probes, environment: &[(&str, &str)]) -> (Assignment, u16) {
 async fn readiness_follows_the_answer_and_the_container_stays() {
     for test in [http("/healthz"), exec(&["/skein-sample", "--healthcheck"])] {
         let mut node = Node::start().await;
-        let (given, port) = probed(Probes { readiness: Some(quick(test)), ..Probes::default() }, &[]);
+        let (given, port) =
+            probed(Probes { readiness: Some(Box::new(quick(test))), ..Probes::default() }, &[]);
         node.run(&given).await;
         let first = node.wait("ready", Observed::is_ready).await;
         answer(port, "/health?set=fail").await;
@@ -119,7 +120,8 @@ async fn readiness_follows_the_answer_and_the_container_stays() {
 #[tokio::test]
 async fn a_failing_liveness_restarts_with_grace() {
     let mut node = Node::start().await;
-    let (given, port) = probed(Probes { liveness: Some(quick(http("/healthz"))), ..Probes::default() }, &[]);
+    let (given, port) =
+        probed(Probes { liveness: Some(Box::new(quick(http("/healthz")))), ..Probes::default() }, &[]);
     node.run(&given).await;
     let first = node.wait("ready", Observed::is_ready).await;
     answer(port, "/health?set=fail").await;
@@ -138,7 +140,7 @@ async fn a_slow_start_is_waited_for_and_a_missing_one_is_not() {
     let liveness = Some(quick(http("/healthz")));
     let startup = Some(tcp(Duration::from_secs(20)));
     let mut node = Node::start().await;
-    let probes = Probes { startup, liveness, readiness: None };
+    let probes = Probes { startup: startup.map(Box::new), liveness: liveness.map(Box::new), readiness: None };
     let (given, port) = probed(probes, &[("SAMPLE_START_AFTER_MS", "2500")]);
     node.run(&given).await;
     let waiting = node.wait("a first failure", |observed| !observed.message.is_empty()).await;
@@ -155,7 +157,7 @@ async fn a_slow_start_is_waited_for_and_a_missing_one_is_not() {
 
     let mut node = Node::start().await;
     let (given, _) = probed(
-        Probes { startup: Some(tcp(Duration::ZERO)), ..Probes::default() },
+        Probes { startup: Some(Box::new(tcp(Duration::ZERO))), ..Probes::default() },
         &[("SAMPLE_START_AFTER_MS", "600000")],
     );
     node.run(&given).await;
@@ -172,7 +174,7 @@ async fn hanging_programs_and_published_ports() {
     let hanging =
         Probe { timeout: Duration::from_millis(300), ..quick(exec(&["/skein-sample", "--port", "9"])) };
     let refused = quick(ProbeTest::Tcp { port: PORT + 1 });
-    let (mut given, port) = probed(Probes { readiness: Some(hanging), ..Probes::default() }, &[]);
+    let (mut given, port) = probed(Probes { readiness: Some(Box::new(hanging)), ..Probes::default() }, &[]);
     node.run(&given).await;
     let waiting =
         node.wait("the hanging program", |observed| observed.message.contains("no end within 300ms")).await;
@@ -181,7 +183,7 @@ async fn hanging_programs_and_published_ports() {
     node.agent.stop().await;
 
     let mut node = Node::start().await;
-    given.container.probes = Probes { readiness: Some(refused), ..Probes::default() };
+    given.container.probes = Probes { readiness: Some(Box::new(refused)), ..Probes::default() };
     given.ports[0].container_port = PORT + 1;
     given.ports[0].host_port = free_port();
     node.run(&given).await;

@@ -65,7 +65,7 @@ pub fn read(
         spec.balance = balance::read(&field, report);
     }
     if let Some(field) = section.get("autoscale") {
-        spec.autoscale = autoscale::read(&field, origins, report);
+        spec.autoscale = autoscale::read(&field, origins, report).map(Box::new);
     }
     if let Some(field) = section.get("probes") {
         spec.container.probes = probe::read(&field, origins, report);
@@ -83,7 +83,7 @@ pub fn read(
         spec.schedule = schedule::read(&field, origins, report);
     }
     if let Some(field) = section.get("backup") {
-        spec.backup = backup::read(&field, volumes, origins, report);
+        spec.backup = backup::read(&field, volumes, origins, report).map(Box::new);
     }
     if let Some(field) = section.get("restart") {
         restart(&field, spec, origins, report);

@@ -20,9 +20,9 @@ pub fn read(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Pr
         probe(&field, report)
     };
     Probes {
-        startup: read(ProbeKind::Startup),
-        readiness: read(ProbeKind::Readiness),
-        liveness: read(ProbeKind::Liveness),
+        startup: read(ProbeKind::Startup).map(Box::new),
+        readiness: read(ProbeKind::Readiness).map(Box::new),
+        liveness: read(ProbeKind::Liveness).map(Box::new),
     }
 }
 

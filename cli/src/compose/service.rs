@@ -161,7 +161,7 @@ fn container(
         working_dir: text("working_dir", report),
         mounts: volumes::mounts(section, around.volumes, around.files, origins, report),
         configs: configs_and_secrets::mounts(section, around.configs, origins, report),
-        healthcheck: section.get("healthcheck").and_then(|field| healthcheck(&field, report)),
+        healthcheck: section.get("healthcheck").and_then(|field| healthcheck(&field, report)).map(Box::new),
         stop_signal: text("stop_signal", report),
         stop_grace: duration(section, "stop_grace_period", report).unwrap_or(DEFAULT_STOP_GRACE),
         ..ContainerSpec::new(text("image", report))

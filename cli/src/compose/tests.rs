@@ -192,7 +192,7 @@ fn a_full_file() {
             (MountKind::Tmpfs, "", "/run", false),
         ]
     );
-    let check = container.healthcheck.as_ref().unwrap();
+    let check = container.healthcheck.as_deref().unwrap();
     assert_eq!(check.test, HealthTest::Exec(vec!["/check".to_owned(), "--fast".to_owned()]));
     assert_eq!((check.interval, check.retries), (Duration::from_secs(90), 5));
     assert_eq!((check.timeout, check.start_period), (Duration::from_secs(2), Duration::from_millis(500)));

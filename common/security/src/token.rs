@@ -75,11 +75,10 @@ impl TokenText {
         digest(self.to_string().as_bytes())
     }
 
-    /// The [digest](Self::digest) of the token that comes with a call; `None` if the text is no token for the API. Each
-    /// token has only one spelling, so it need not be written again.
+    /// The [digest](Self::digest) of a token, without reading it: each token has only one spelling.
     #[must_use]
-    pub fn digest_of_api_token(text: &str) -> Option<Digest> {
-        (text.parse::<Self>().ok()?.purpose == Purpose::Api).then(|| digest(text.trim().as_bytes()))
+    pub fn digest_of(text: &str) -> Digest {
+        digest(text.trim().as_bytes())
     }
 }
 

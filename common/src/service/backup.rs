@@ -196,7 +196,7 @@ mod tests {
             read_only: false,
             options: MountOptions::default(),
         });
-        spec.backup = Some(policy);
+        spec.backup = Some(Box::new(policy));
         spec
     }
 

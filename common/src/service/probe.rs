@@ -31,11 +31,11 @@ const MAX_TEXT: usize = 4_096;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Probes {
     /// Must pass once before the other probes begin. If it fails for good, the attempt ends.
-    pub startup: Option<Probe>,
+    pub startup: Option<Box<Probe>>,
     /// The instance is Ready only while this probe passes. A failure does not restart the container.
-    pub readiness: Option<Probe>,
+    pub readiness: Option<Box<Probe>>,
     /// If it fails for good, the attempt ends: the container is stopped gracefully and restarted by the restart policy.
-    pub liveness: Option<Probe>,
+    pub liveness: Option<Box<Probe>>,
 }
 
 /// A test that is repeated regularly.
@@ -97,11 +97,11 @@ impl Probes {
     }
 
     #[must_use]
-    pub const fn get(&self, kind: ProbeKind) -> Option<&Probe> {
+    pub fn get(&self, kind: ProbeKind) -> Option<&Probe> {
         match kind {
-            ProbeKind::Startup => self.startup.as_ref(),
-            ProbeKind::Readiness => self.readiness.as_ref(),
-            ProbeKind::Liveness => self.liveness.as_ref(),
+            ProbeKind::Startup => self.startup.as_deref(),
+            ProbeKind::Readiness => self.readiness.as_deref(),
+            ProbeKind::Liveness => self.liveness.as_deref(),
         }
     }
 
@@ -226,9 +226,9 @@ mod tests {
         change(&mut probe);
         let mut probes = Probes::default();
         match kind {
-            ProbeKind::Startup => probes.startup = Some(probe),
-            ProbeKind::Readiness => probes.readiness = Some(probe),
-            ProbeKind::Liveness => probes.liveness = Some(probe),
+            ProbeKind::Startup => probes.startup = Some(Box::new(probe)),
+            ProbeKind::Readiness => probes.readiness = Some(Box::new(probe)),
+            ProbeKind::Liveness => probes.liveness = Some(Box::new(probe)),
         }
         let mut found = Violations::default();
         probes.check(&mut found);

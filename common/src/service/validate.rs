@@ -357,7 +357,7 @@ fn check_container(container: &ContainerSpec, found: &mut Violations) {
         logging.check(found);
     }
     container.probes.check(found);
-    match container.healthcheck.as_ref().map(|check| &check.test) {
+    match container.healthcheck.as_deref().map(|check| &check.test) {
         Some(HealthTest::Exec(words)) if words.is_empty() => {
             found.add(
                 "spec.container.healthcheck.exec",

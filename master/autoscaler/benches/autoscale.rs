@@ -42,7 +42,7 @@ fn main() {
     let services: Vec<ServiceId> = (0..SERVICES)
         .map(|number| {
             let spec = reserving(replicated(&format!("s{number}"), 3), 100, 0);
-            cluster.create(ServiceSpec { autoscale: Some(policy.clone()), ..spec })
+            cluster.create(ServiceSpec { autoscale: Some(Box::new(policy.clone())), ..spec })
         })
         .collect();
     cluster.settle();

@@ -168,7 +168,7 @@ impl Autoscaler {
 
 /// The current policy, including a minimum that a user has set for a while.
 fn policy_now(service: &Service, now: Timestamp) -> Option<Cow<'_, AutoscalePolicy>> {
-    let policy = service.spec.autoscale.as_ref()?;
+    let policy = service.spec.autoscale.as_deref()?;
     let floor = service.autoscale.as_ref().and_then(|state| state.floor).filter(|floor| now < floor.until);
     Some(match floor {
         Some(floor) if floor.replicas > policy.min => {

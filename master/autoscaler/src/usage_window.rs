@@ -280,7 +280,7 @@ mod tests {
             policy.mode = AutoscaleMode::Reactive;
             let spec = reserving(replicated("web", 2), 200, 200 * MEGABYTE);
             let mut cluster = Cluster::new(2);
-            let service = cluster.create(ServiceSpec { autoscale: Some(policy), ..spec });
+            let service = cluster.create(ServiceSpec { autoscale: Some(Box::new(policy)), ..spec });
             cluster.plan_out();
             let starting = Self { cluster, service, scaler: Autoscaler::default(), used: Vec::new() };
             starting.reports(Phase::Running)

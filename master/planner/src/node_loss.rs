@@ -61,7 +61,7 @@ pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
 
 fn waits<'a>(state: &'a ClusterState, instance: &'a Instance, now: Timestamp) -> Option<Waiting<'a>> {
     let service = state.service(instance.service).filter(|service| !service.deleting)?;
-    let policy = service.spec.backup.as_ref()?;
+    let policy = service.spec.backup.as_deref()?;
     let rule = policy.on_node_loss?;
     let home = state.node(state.home(service.id, instance.slot)?)?;
     let known = state.backups_of(service.id, instance.slot);
@@ -119,8 +119,11 @@ mod tests {
 
     fn db(on_node_loss: Option<NodeLossRestore>) -> ServiceSpec {
         let mut spec = reserving(replicated("db", 2), 0, 5 * GIB);
-        spec.backup =
-            Some(BackupPolicy { cron: "@hourly".to_owned(), on_node_loss, ..BackupPolicy::default() });
+        spec.backup = Some(Box::new(BackupPolicy {
+            cron: "@hourly".to_owned(),
+            on_node_loss,
+            ..BackupPolicy::default()
+        }));
         spec.container.mounts.push(Mount {
             kind: MountKind::Volume,
             source: "data".to_owned(),

@@ -107,7 +107,7 @@ fn dependencies(state: &ClusterState, spec: &ServiceSpec, words: &mut Vec<String
 
 /// A request that wakes a service waits for it. The timeout must be longer than an instance takes to serve.
 fn sleep(spec: &ServiceSpec, words: &mut Vec<String>) {
-    let sleeps = acts(spec) && spec.autoscale.as_ref().is_some_and(|policy| policy.min == 0);
+    let sleeps = acts(spec) && spec.autoscale.as_deref().is_some_and(|policy| policy.min == 0);
     let timeouts = &spec.balance.timeouts;
     let hold = timeouts.hold.unwrap_or(timeouts.connect);
     if sleeps && hold < LEAST_HOLD {
@@ -180,7 +180,7 @@ mod tests {
         let cluster = Cluster::new(1);
         let mut web = spec("web");
         let policy = AutoscalePolicy { min: 0, ..AutoscalePolicy::new(3).with(Metric::Requests, 10) };
-        web.autoscale = Some(policy);
+        web.autoscale = Some(Box::new(policy));
         assert!(spec_warnings(&cluster.state, &web)[0].starts_with("spec.balance.timeouts.hold: "));
         web.balance.timeouts.hold = Some(Duration::from_secs(30));
         assert!(spec_warnings(&cluster.state, &web).is_empty());

@@ -29,7 +29,7 @@ pub struct DueBackup {
 pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
     let mut found = BTreeMap::new();
     for service in state.services().filter(|service| !service.deleting) {
-        let Some(policy) = service.spec.backup.as_ref().filter(|policy| !policy.cron.is_empty()) else {
+        let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
             continue;
         };
         for instance in state.instances_of(service.id).filter(|instance| is_up(state, instance)) {
@@ -81,7 +81,7 @@ mod tests {
         let words = |text: &str| vec![text.to_owned()];
         let method = BackupMethod::Dump { dump: words("dump"), load: words("load") };
         let backup = BackupPolicy { cron: cron.to_owned(), method, ..BackupPolicy::default() };
-        ServiceSpec { backup: Some(backup), ..replicated("db", 2) }
+        ServiceSpec { backup: Some(Box::new(backup)), ..replicated("db", 2) }
     }
 
     fn slots(cluster: &Cluster) -> Vec<Slot> {

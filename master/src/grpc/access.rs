@@ -140,7 +140,7 @@ impl AccessService for Api {
 
     async fn get_caller(&self, _request: Request<v1::GetCallerRequest>) -> Answer<v1::GetCallerResponse> {
         let user = match current_call::caller() {
-            Caller::User(user) => Some((&user).into()),
+            Caller::User(user) => Some(user.as_ref().into()),
             _ => None,
         };
         Ok(Response::new(v1::GetCallerResponse { user }))

@@ -52,7 +52,7 @@ pub fn status(
         None => state.services().filter(|service| service.spec.autoscale.is_some()).cloned().collect(),
     };
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
-    let one = |service: &Arc<Service>| Some(one(state, keeper, service, service.spec.autoscale.as_ref()?));
+    let one = |service: &Arc<Service>| Some(one(state, keeper, service, service.spec.autoscale.as_deref()?));
     Ok(services.iter().filter_map(one).collect())
 }
 
@@ -162,7 +162,7 @@ pub fn decisions(state: &ClusterState, service: &Service) -> v1::ListDecisionsRe
 }
 
 fn demand(state: &ClusterState, service: &Service) -> Vec<v1::DemandSample> {
-    let aimed = service.spec.autoscale.as_ref().and_then(|policy| Some((policy, aim(policy)?)));
+    let aimed = service.spec.autoscale.as_deref().and_then(|policy| Some((policy, aim(policy)?)));
     let Some((policy, aim)) = aimed else { return Vec::new() };
     let Some(history) = state.demand(service.id, kept_as(&aim.metric)) else { return Vec::new() };
     let length = u32::try_from(history.needs.len()).unwrap_or(u32::MAX);
@@ -193,7 +193,7 @@ pub fn explain(
 }
 
 fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&Latest>) -> Vec<String> {
-    let policy = service.spec.autoscale.as_ref();
+    let policy = service.spec.autoscale.as_deref();
     let (min, max) = policy.map_or((0, 0), |policy| (policy.min, policy.max));
     let mut lines = vec![format!("{}: {}.", service.spec.name, Decision::from(record))];
     lines.push(format!(

@@ -283,7 +283,7 @@ pub fn event(event: &Event) -> v1::Event {
             Severity::Info => v1::Severity::Info.into(),
             Severity::Warning => v1::Severity::Warning.into(),
         },
-        reason: event.reason.clone(),
+        reason: event.reason.to_string(),
         subject: Some(subject(&event.subject)),
         message: event.message.clone(),
         actor: event.actor.clone(),

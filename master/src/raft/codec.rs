@@ -28,6 +28,8 @@ const MAGIC: [u8; 2] = *b"SK";
 const VERSION: u8 = 1;
 /// magic 2, version 1, kind 1, CRC32C 4.
 const HEADER: usize = 8;
+/// Upper bound of what an entry takes beside its command.
+const ENTRY_FIELDS: usize = 64;
 
 /// What a framed message or file is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +71,25 @@ pub enum DecodeError {
 
 /// Encodes `value` behind the header.
 pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut bytes = vec![MAGIC[0], MAGIC[1], VERSION, kind as u8, 0, 0, 0, 0];
+    encode_into(Vec::new(), kind, value)
+}
+
+/// Like [`encode`], into memory that need not grow and be copied on the way.
+pub fn encode_append(append: &Append) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    let commands = append.entries.iter().map(|entry| match &entry.payload {
+        StoredPayload::Command(proposal) => proposal.bytes().len(),
+        StoredPayload::Blank | StoredPayload::Members(_) => 0,
+    });
+    let bytes = commands.sum::<usize>() + (append.entries.len() + 4) * ENTRY_FIELDS;
+    encode_into(Vec::with_capacity(bytes), Kind::Append, append)
+}
+
+fn encode_into<T: Serialize>(
+    mut bytes: Vec<u8>,
+    kind: Kind,
+    value: &T,
+) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    bytes.extend([MAGIC[0], MAGIC[1], VERSION, kind as u8, 0, 0, 0, 0]);
     rmp_serde::encode::write_named(&mut bytes, value)?;
     let crc = checksum(&bytes);
     bytes[4..HEADER].copy_from_slice(&crc.to_le_bytes());

@@ -53,9 +53,17 @@ pub enum FeedEnd {
     Closed,
 }
 
+#[derive(Debug)]
+struct KeptBatch {
+    /// That of the batch. A search then need not read the batches themselves.
+    revision: Revision,
+    weight: usize,
+    batch: Arc<ChangeBatch>,
+}
+
 #[derive(Debug, Default)]
 struct Ring {
-    batches: VecDeque<(Arc<ChangeBatch>, usize)>,
+    batches: VecDeque<KeptBatch>,
     bytes: usize,
     /// All changes after this revision are in `batches`.
     floor: Revision,
@@ -90,12 +98,12 @@ impl FeedSource {
         for (batch, command_bytes) in batches {
             let weight = command_bytes + CHANGE_WEIGHT * (batch.changes.len() + 1);
             ring.bytes += weight;
-            ring.batches.push_back((Arc::new(batch), weight));
+            ring.batches.push_back(KeptBatch { revision: batch.revision, weight, batch: Arc::new(batch) });
         }
         while ring.batches.len() > ring.limits.0 || ring.bytes > ring.limits.1 {
-            let Some((batch, weight)) = ring.batches.pop_front() else { break };
-            ring.bytes -= weight;
-            ring.floor = batch.revision;
+            let Some(oldest) = ring.batches.pop_front() else { break };
+            ring.bytes -= oldest.weight;
+            ring.floor = oldest.revision;
         }
     }
 
@@ -103,8 +111,8 @@ impl FeedSource {
     #[must_use]
     pub fn at(&self, revision: Revision) -> Option<Arc<ChangeBatch>> {
         let ring = self.ring();
-        let position = ring.batches.binary_search_by_key(&revision, |(batch, _)| batch.revision).ok()?;
-        Some(ring.batches[position].0.clone())
+        let position = ring.batches.binary_search_by_key(&revision, |kept| kept.revision).ok()?;
+        Some(ring.batches[position].batch.clone())
     }
 
     /// Drops all batches, because the state at `floor` came from a snapshot.
@@ -171,9 +179,9 @@ impl Feed {
         if self.seen < ring.floor {
             return Err(FeedEnd::Lagged { resume: self.seen });
         }
-        let start = ring.batches.partition_point(|(batch, _)| batch.revision <= self.seen);
+        let start = ring.batches.partition_point(|kept| kept.revision <= self.seen);
         let batches: Vec<_> =
-            ring.batches.range(start..).take(READ_BATCHES).map(|(batch, _)| batch.clone()).collect();
+            ring.batches.range(start..).take(READ_BATCHES).map(|kept| kept.batch.clone()).collect();
         drop(ring);
         self.seen = match batches.last() {
             Some(batch) => batch.revision,

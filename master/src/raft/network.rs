@@ -179,7 +179,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
                     Lane::Control => append.previous.map_or(0, |previous| previous.index + 1),
                     Lane::Log | Lane::Snapshot => receiver.acknowledged(),
                 };
-                let message = codec::encode(Kind::Append, &append);
+                let message = codec::encode_append(&append);
                 std::future::ready(
                     message.ok().map(|payload| v1::AppendEntriesRequest { payload: payload.into() }),
                 )

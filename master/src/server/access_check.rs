@@ -16,8 +16,8 @@ use std::{
 use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
 use skein_common::access::{Caller, Digest, Role};
 use skein_master_state::access::AccessState;
-use skein_proto::v1::Access;
-use skein_security::TokenText;
+use skein_proto::{Method, v1::Access};
+use skein_security::{Purpose, TokenText};
 use tokio::{
     sync::{Semaphore, watch},
     time::timeout,
@@ -150,20 +150,23 @@ impl AccessCheck {
     }
 
     async fn pass(&self, request: Request<Body>, services: &Handler) -> Response<Body> {
-        let path = request.uri().path().to_owned();
+        let method = Method::at(request.uri().path());
         let peer = request.extensions().get::<Peer>().cloned();
-        let (caller, credentials) = match self.admit(&path, peer.as_ref(), request.headers()).await {
+        let needed = method.map_or(Access::Public, |method| method.access);
+        let admitted = self.admit(request.uri().path(), needed, peer.as_ref(), request.headers()).await;
+        let (caller, credentials) = match admitted {
             Ok(admitted) => admitted,
             Err(error) => {
-                self.audit.refused(&path, peer.as_ref(), &error);
+                self.audit.refused(method, peer.as_ref(), &error);
                 return Status::from(CallError::from(error)).into_http();
             }
         };
         let call = Call::new(caller);
         let Ok(response) = current_call::answer(call.clone(), services.answer(request)).await;
-        self.audit.answered(&path, peer.as_ref(), &call, response.headers());
+        let Some(method) = method else { return response };
+        self.audit.answered(method, peer.as_ref(), &call, response.headers());
         match credentials {
-            Some(credentials) if skein_proto::is_stream(&path) => {
+            Some(credentials) if method.is_stream => {
                 self.until_revoked(credentials, call.caller.clone(), response)
             }
             _ => response,
@@ -174,11 +177,11 @@ impl AccessCheck {
     async fn admit(
         &self,
         path: &str,
+        needed: Access,
         peer: Option<&Peer>,
         headers: &HeaderMap,
     ) -> Result<(Caller, Option<Credentials>), AccessError> {
         let (caller, credentials) = self.identify(path, peer, headers).await?;
-        let needed = skein_proto::access_of(path).unwrap_or(Access::Public);
         let has_role = |role| caller.is(role);
         let is_allowed = match needed {
             Access::Public | Access::Unspecified => true,
@@ -224,26 +227,32 @@ impl AccessCheck {
             Some(PeerKind::Tls { key }) => key,
         };
         if let Some(key) = key {
-            let Some((node, is_valid)) = self.find(|access| access.node_of(key, self.store.now())).await
-            else {
-                return Ok((Caller::Unknown, None));
+            let look = |access: &AccessState| access.node_of(key, self.store.now());
+            let node = match look(self.store.snapshot().access()) {
+                None => self.find_in_newest(look).await,
+                known => known,
             };
+            let Some((node, is_valid)) = node else { return Ok((Caller::Unknown, None)) };
             if !is_valid && path != RENEW_NODE_KEY {
                 return Err(AccessError::KeyExpired);
             }
             return Ok((Caller::Node(node), Some(Credentials::Key(key))));
         }
-        let Some(token) = token(headers)? else { return Ok((Caller::Unknown, None)) };
-        let user = self.find(|access| access.user_of(token, self.store.now()).cloned()).await;
-        let user = user.ok_or(AccessError::InvalidToken)?;
-        Ok((Caller::User(skein_common::access::User::clone(&user)), Some(Credentials::Token(token))))
+        let Some(text) = token(headers)? else { return Ok((Caller::Unknown, None)) };
+        let token = TokenText::digest_of(text);
+        let look = |access: &AccessState| access.user_of(token, self.store.now()).cloned();
+        let user = match look(self.store.snapshot().access()) {
+            // Only a text that can be a token is worth asking the leader.
+            None if text.parse::<TokenText>().is_ok_and(|text| text.purpose == Purpose::Api) => {
+                self.find_in_newest(look).await
+            }
+            known => known,
+        };
+        Ok((Caller::User(user.ok_or(AccessError::InvalidToken)?), Some(Credentials::Token(token))))
     }
 
-    /// Looks something up, and if it is missing once more with the newest state of the cluster.
-    async fn find<T>(&self, look: impl Fn(&AccessState) -> Option<T>) -> Option<T> {
-        if let Some(found) = look(self.store.snapshot().access()) {
-            return Some(found);
-        }
+    /// Looks something up in the newest state of the cluster, which this master may not have yet.
+    async fn find_in_newest<T>(&self, look: impl Fn(&AccessState) -> Option<T>) -> Option<T> {
         let _turn = self.lookups.try_acquire().ok()?;
         let _without_leader = timeout(NEWS_WITHIN, self.store.linearize()).await;
         look(self.store.snapshot().access())
@@ -260,7 +269,7 @@ impl AccessCheck {
         let revoked = async move {
             let works = |access: &AccessState| match (credentials, &caller) {
                 (Credentials::Token(token), Caller::User(user)) => {
-                    access.user_of(token, store.now()).is_some_and(|now| **now == *user)
+                    access.user_of(token, store.now()).is_some_and(|now| now == user)
                 }
                 // The node may have renewed its key meanwhile.
                 (Credentials::Key(_), Caller::Node(node)) => access.node_keys.contains_key(node),
@@ -280,14 +289,14 @@ impl AccessCheck {
     }
 }
 
-/// The digest of the token in `authorization: Bearer skt_...`.
-fn token(headers: &HeaderMap) -> Result<Option<Digest>, AccessError> {
+/// The token in `authorization: Bearer skt_...`.
+fn token(headers: &HeaderMap) -> Result<Option<&str>, AccessError> {
     let Some(value) = headers.get(AUTHORIZATION) else { return Ok(None) };
     let text = value.to_str().ok().and_then(|value| {
         let (scheme, token) = value.trim().split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then_some(token)
     });
-    text.and_then(TokenText::digest_of_api_token).map(Some).ok_or(AccessError::InvalidToken)
+    text.map(Some).ok_or(AccessError::InvalidToken)
 }
 
 /// An answer that ends when its caller loses access.

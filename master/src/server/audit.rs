@@ -8,6 +8,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
     mem,
+    net::IpAddr,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Condvar, Mutex, PoisonError},
@@ -16,8 +17,8 @@ use std::{
 };
 
 use serde::Serialize;
-use skein_common::access::Caller;
-use skein_proto::v1::Access;
+use skein_common::{Timestamp, access::Caller};
+use skein_proto::{Method, v1::Access};
 use tonic::{Code, codegen::http::HeaderMap};
 
 use crate::{clock, current_call::Call, listener::Peer, status::AccessError};
@@ -30,7 +31,7 @@ const MAX_BYTES: u64 = 64 << 20;
 const MAX_WAITING: usize = 1 << 20;
 /// Lines are written together after this time. A busy master writes thousands a second, and would spend a tenth of its
 /// time on writing them one by one.
-const GATHER: Duration = Duration::from_millis(10);
+const GATHER: Duration = Duration::from_millis(50);
 
 /// Writes the audit log. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -59,22 +60,42 @@ struct Waiting {
 
 #[derive(Debug, Default)]
 struct Lines {
-    text: Vec<u8>,
+    records: Vec<Record>,
+    /// Their approximate size in memory.
+    bytes: usize,
     /// Some were lost since the disk was last fast enough.
     lost: bool,
     has_ended: bool,
 }
 
+/// What a line will say. Calls only collect it, and the thread that writes turns it into text.
+#[derive(Debug)]
+struct Record {
+    time: Timestamp,
+    /// `None` = the API has no such call.
+    method: Option<Method>,
+    address: Option<IpAddr>,
+    object: String,
+    ending: Ending,
+}
+
+#[derive(Debug)]
+enum Ending {
+    Answered(Caller, Code),
+    /// The caller's name, if it is known, and the reason.
+    Refused(Option<String>, &'static str),
+}
+
 /// One line. The names of the fields are part of the product: programs read them.
 #[derive(Debug, Serialize)]
-struct Line<'a> {
+struct Line {
     time: String,
     user: String,
-    address: Option<String>,
-    call: &'a str,
+    address: Option<IpAddr>,
+    call: &'static str,
     #[serde(skip_serializing_if = "String::is_empty")]
     object: String,
-    result: &'a str,
+    result: String,
 }
 
 impl Audit {
@@ -88,29 +109,44 @@ impl Audit {
     }
 
     /// A call that a handler answered. Calls that only read are left out.
-    pub fn answered(&self, path: &str, peer: Option<&Peer>, call: &Call, headers: &HeaderMap) {
+    pub fn answered(&self, method: Method, peer: Option<&Peer>, call: &Call, headers: &HeaderMap) {
+        let Some(files) = &self.0 else { return };
         // An error without an answer is sent in the headers.
         let code = headers.get("grpc-status").map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()));
-        let is_change = match skein_proto::access_of(path) {
-            Some(Access::Deployer | Access::Operator | Access::Admin) => true,
+        let object = call.take_object();
+        let is_change = match method.access {
+            Access::Deployer | Access::Operator | Access::Admin => true,
             // Anybody may repeat those that only read, and would displace the other lines.
-            Some(Access::Public) => code != Code::Ok || !call.object().is_empty(),
+            Access::Public => code != Code::Ok || !object.is_empty(),
             _ => false,
         };
-        let Some(files) = self.0.as_ref().filter(|_| is_change) else { return };
-        let is_stranger = call.caller == Caller::Unknown && code != Code::Ok;
-        let writer = if is_stranger { &files.strangers } else { &files.known };
-        writer.line(path, peer, call.caller.to_string(), call.object(), &format!("{code:?}"));
+        if is_change {
+            let is_stranger = call.caller == Caller::Unknown && code != Code::Ok;
+            let writer = if is_stranger { &files.strangers } else { &files.known };
+            writer.add(Some(method), peer, object, Ending::Answered(call.caller.clone(), code));
+        }
     }
 
     /// A call that was refused before any handler saw it.
-    pub fn refused(&self, path: &str, peer: Option<&Peer>, error: &AccessError) {
+    pub fn refused(&self, method: Option<Method>, peer: Option<&Peer>, error: &AccessError) {
         let Some(files) = &self.0 else { return };
-        let writer = if error.caller().is_some() { &files.known } else { &files.strangers };
+        let caller = error.caller();
+        let writer = if caller.is_some() { &files.known } else { &files.strangers };
+        writer.add(method, peer, String::new(), Ending::Refused(caller, error.reason()));
+    }
+}
+
+impl From<Record> for Line {
+    fn from(Record { time, method, address, object, ending }: Record) -> Self {
+        let (user, result) = match ending {
+            Ending::Answered(caller, code) => (caller.to_string(), format!("{code:?}")),
+            Ending::Refused(caller, reason) => {
+                (caller.unwrap_or_else(|| Caller::Unknown.to_string()), reason.to_owned())
+            }
+        };
         // Strangers can invent any path.
-        let path = if skein_proto::access_of(path).is_some() { path } else { "unknown" };
-        let user = error.caller().unwrap_or_else(|| Caller::Unknown.to_string());
-        writer.line(path, peer, user, String::new(), error.reason());
+        let call = method.map_or("unknown", |method| method.path.trim_start_matches("/skein.v1."));
+        Self { time: time.to_string(), user, address, call, object, result }
     }
 }
 
@@ -123,11 +159,9 @@ impl Writer {
         Ok(Self { waiting, thread: Some(thread) })
     }
 
-    fn line(&self, path: &str, peer: Option<&Peer>, user: String, object: String, result: &str) {
-        let address = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
-        let call = path.trim_start_matches("/skein.v1.");
-        let line = Line { time: clock::now().to_string(), user, address, call, object, result };
-        self.waiting.add(&line);
+    fn add(&self, method: Option<Method>, peer: Option<&Peer>, object: String, ending: Ending) {
+        let address = peer.and_then(|peer| peer.address).map(|address| address.ip());
+        self.waiting.add(Record { time: clock::now(), method, address, object, ending });
     }
 }
 
@@ -141,37 +175,34 @@ impl Drop for Writer {
 }
 
 impl Waiting {
-    fn add(&self, line: &Line<'_>) {
+    fn add(&self, record: Record) {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if lines.text.len() >= MAX_WAITING {
+        if lines.bytes >= MAX_WAITING {
             if !mem::replace(&mut lines.lost, true) {
                 tracing::warn!("the disk is too slow for the audit log: lines are being lost");
             }
             return;
         }
-        let is_first = lines.text.is_empty();
-        // Strings are always written to memory.
-        if serde_json::to_writer(&mut lines.text, line).is_ok() {
-            lines.text.push(b'\n');
-        }
+        let is_first = lines.records.is_empty();
+        lines.bytes += size_of::<Record>() + record.object.len();
+        lines.records.push(record);
         drop(lines);
         if is_first {
             self.changed.notify_one();
         }
     }
 
-    /// Puts the next lines into `text`. Returns `false` when there are no more.
-    fn take(&self, text: &mut Vec<u8>) -> bool {
-        text.clear();
+    /// Puts the next records into `records`, which is empty. Returns `false` when there are no more.
+    fn take(&self, records: &mut Vec<Record>) -> bool {
         let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_idle = |lines: &mut Lines| lines.text.is_empty() && !lines.has_ended;
+        let is_idle = |lines: &mut Lines| lines.records.is_empty() && !lines.has_ended;
         let lines = self.changed.wait_while(lines, is_idle).unwrap_or_else(PoisonError::into_inner);
         // More lines follow until then, and only the end is told.
         let gathered = self.changed.wait_timeout_while(lines, GATHER, |lines| !lines.has_ended);
         let (mut lines, _) = gathered.unwrap_or_else(PoisonError::into_inner);
-        mem::swap(text, &mut lines.text);
-        lines.lost = false;
-        !text.is_empty()
+        mem::swap(records, &mut lines.records);
+        (lines.bytes, lines.lost) = (0, false);
+        !records.is_empty()
     }
 }
 
@@ -181,8 +212,15 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Writes lines until the master ends.
 fn write(path: &Path, mut file: File, waiting: &Waiting) {
-    let (mut text, mut is_failing) = (Vec::new(), false);
-    while waiting.take(&mut text) {
+    let (mut records, mut text, mut is_failing) = (Vec::new(), Vec::new(), false);
+    while waiting.take(&mut records) {
+        text.clear();
+        for record in records.drain(..) {
+            // Strings are always written to memory.
+            if serde_json::to_writer(&mut text, &Line::from(record)).is_ok() {
+                text.push(b'\n');
+            }
+        }
         let written = keep_small(path, &mut file).and_then(|()| file.write_all(&text));
         if let Err(error) = written.as_ref().map_err(|error| error as &dyn std::error::Error)
             && !is_failing
@@ -214,12 +252,27 @@ mod tests {
         let audit = Audit::open(folder.path()).unwrap();
         let call = Call::new(Caller::Root);
         let denied = AccessError::Role { caller: "anna".to_owned(), needed: Access::Operator };
-        audit.answered("/skein.v1.NodeService/ListNodes", None, &call, &HeaderMap::new());
-        audit.answered("/skein.v1.NodeService/UpdateNode", None, &call, &HeaderMap::new());
-        audit.answered("/skein.v1.AccessService/GetAuthority", None, &call, &HeaderMap::new());
-        audit.refused("/skein.v1.NodeService/UpdateNode", None, &denied);
-        audit.refused("/skein.v1.NodeService/ListNodes", None, &AccessError::NoToken);
-        audit.refused("/invented", None, &AccessError::NoToken);
+        audit.answered(
+            Method::at("/skein.v1.NodeService/ListNodes").unwrap(),
+            None,
+            &call,
+            &HeaderMap::new(),
+        );
+        audit.answered(
+            Method::at("/skein.v1.NodeService/UpdateNode").unwrap(),
+            None,
+            &call,
+            &HeaderMap::new(),
+        );
+        audit.answered(
+            Method::at("/skein.v1.AccessService/GetAuthority").unwrap(),
+            None,
+            &call,
+            &HeaderMap::new(),
+        );
+        audit.refused(Method::at("/skein.v1.NodeService/UpdateNode"), None, &denied);
+        audit.refused(Method::at("/skein.v1.NodeService/ListNodes"), None, &AccessError::NoToken);
+        audit.refused(Method::at("/invented"), None, &AccessError::NoToken);
         let lines = |name: &str, expected: usize| {
             loop {
                 let text = fs::read_to_string(folder.path().join(name)).unwrap();

@@ -153,7 +153,7 @@ fn refuse(callers: impl IntoIterator<Item = oneshot::Sender<Written>>, fatal: &F
 
 #[cfg(test)]
 mod tests {
-    use skein_master_state::{Command, CommandKind, command::Actor};
+    use skein_master_state::{Command, CommandKind, Level, command::Actor};
     use tokio::time::sleep_until;
 
     use super::*;
@@ -164,7 +164,9 @@ mod tests {
         let start = Instant::now();
         for at in arrivals {
             let (batches, at) = (Batches(sender.clone()), start + Duration::from_millis(*at));
-            let proposal = Proposal::encode(Command::by(Actor::User, CommandKind::StopRebalance)).unwrap();
+            let proposal =
+                Proposal::encode(Command::by(Actor::User, CommandKind::StopRebalance), Level::NEWEST)
+                    .unwrap();
             tokio::spawn(async move {
                 sleep_until(at).await;
                 batches.write(proposal).await

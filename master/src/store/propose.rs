@@ -91,7 +91,7 @@ impl Store {
         let inner = &*self.0;
         let mut patience = Instant::now() + LEADER_PATIENCE;
         inner.wait_for_leader(patience).await;
-        let proposal = Proposal::encode(Command { at: self.now(), ..command })?;
+        let proposal = Proposal::encode(Command { at: self.now(), ..command }, self.snapshot().level())?;
         if proposal.bytes().len() > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { bytes: proposal.bytes().len() });
         }

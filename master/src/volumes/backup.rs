@@ -57,7 +57,7 @@ impl LeaderVolumes {
         }
         let node = replica.node(&state).ok_or_else(|| VolumeError::NoNode { name: name() })?;
         let volumes = state.saved_volumes(&replica.service, replica.slot, node);
-        let method = replica.service.spec.backup.as_ref().map(|policy| policy.method.clone());
+        let method = replica.service.spec.backup.as_deref().map(|policy| policy.method.clone());
         let method = method.unwrap_or_default();
         if volumes.is_empty() && !matches!(method, BackupMethod::Dump { .. }) {
             return Err(VolumeError::NoVolumes { name: name() });

@@ -54,7 +54,7 @@ impl LeaderVolumes {
         let newest = found.into_iter().next().ok_or_else(|| VolumeError::NoBackup { name: name() })?;
         let created = newest.created_at.and_then(|at| timestamp_from_wire("created_at", at).ok());
         let created = created.unwrap_or_default();
-        let policy = replica.service.spec.backup.as_ref();
+        let policy = replica.service.spec.backup.as_deref();
         if !policy.is_some_and(|policy| policy.replaces_data_of(lost.since, created)) {
             return Err(VolumeError::TooOld { name: name() });
         }

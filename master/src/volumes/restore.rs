@@ -216,7 +216,7 @@ impl LeaderVolumes {
 
 /// The program of the service that reads a backup.
 fn loader(replica: &Replica) -> Result<v1::ContainerProgram, VolumeError> {
-    match replica.service.spec.backup.as_ref().map(|policy| &policy.method) {
+    match replica.service.spec.backup.as_deref().map(|policy| &policy.method) {
         Some(BackupMethod::Dump { load, .. }) => Ok(v1::ContainerProgram { command: load.clone() }),
         _ => Err(VolumeError::NoLoader { name: replica.name.clone() }),
     }

@@ -208,13 +208,13 @@ impl Step<'_> {
         self.changes.push(Change::Settings(self.state.settings.clone()));
     }
 
-    fn event(&mut self, severity: Severity, reason: &str, subject: Subject, message: String) {
+    fn event(&mut self, severity: Severity, reason: &'static str, subject: Subject, message: String) {
         let event = Arc::new(Event {
             sequence: self.state.last_event.saturating_add(1),
             revision: self.state.revision,
             at: self.state.time,
             severity,
-            reason: reason.to_owned(),
+            reason: reason.into(),
             subject,
             message,
             actor: self.actor_name(),
@@ -223,17 +223,29 @@ impl Step<'_> {
         self.changes.push(Change::Event(event));
     }
 
-    fn service_event(&mut self, severity: Severity, reason: &str, service: &Service, message: String) {
+    fn service_event(
+        &mut self,
+        severity: Severity,
+        reason: &'static str,
+        service: &Service,
+        message: String,
+    ) {
         let subject = Subject::Service { id: service.id, name: service.spec.name.clone() };
         self.event(severity, reason, subject, message);
     }
 
-    fn node_event(&mut self, severity: Severity, reason: &str, node: &Node, message: String) {
+    fn node_event(&mut self, severity: Severity, reason: &'static str, node: &Node, message: String) {
         let subject = Subject::Node { id: node.id, name: node.description.name.clone() };
         self.event(severity, reason, subject, message);
     }
 
-    fn instance_event(&mut self, severity: Severity, reason: &str, instance: &Instance, message: String) {
+    fn instance_event(
+        &mut self,
+        severity: Severity,
+        reason: &'static str,
+        instance: &Instance,
+        message: String,
+    ) {
         let name = self.state.instance_name(instance);
         let subject = Subject::Instance { id: instance.id, service: instance.service, name };
         self.event(severity, reason, subject, message);

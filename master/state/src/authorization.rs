@@ -334,7 +334,7 @@ mod tests {
     fn caller(role: Role) -> Caller {
         let is_deployer = role == Role::Deployer;
         let stacks = is_deployer.then(|| "shop".to_owned()).into_iter().collect();
-        Caller::User(User { name: "anna".to_owned(), role, stacks, privileges: BTreeSet::new() })
+        Caller::User(User { name: "anna".to_owned(), role, stacks, privileges: BTreeSet::new() }.into())
     }
 
     fn spec(stack: &str) -> ServiceSpec {
@@ -496,7 +496,7 @@ mod tests {
             };
             assert_eq!(missing, privilege);
             let Caller::User(mut user) = caller(Role::Deployer) else { unreachable!() };
-            user.privileges.insert(privilege);
+            std::sync::Arc::make_mut(&mut user).privileges.insert(privilege);
             assert!(authorize(&Caller::User(user), &cluster.state, &create).is_ok());
         }
         // An operator gave the service a folder of the node; its deployer may still update the image.

@@ -13,7 +13,7 @@ pub mod validation;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use skein_common::{
     ClusterId, ConfigId, FieldViolation, InstanceId, NodeId, PoolId, Revision, ServiceId, SilenceId,
     Timestamp,
@@ -55,6 +55,11 @@ impl Command {
     pub fn by(actor: Actor, kind: CommandKind) -> Self {
         Self { request: None, at: Timestamp::default(), actor, kind }
     }
+}
+
+/// serde would put the value into a box first, and copy it from there.
+fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<ServiceSpec>, D::Error> {
+    ServiceSpec::deserialize(deserializer).map(Arc::new)
 }
 
 /// Identifies a repeated request. The same id with the same body returns the first answer.
@@ -99,12 +104,14 @@ pub enum CommandKind {
     },
     CreateService {
         id: ServiceId,
+        #[serde(deserialize_with = "shared")]
         spec: Arc<ServiceSpec>,
     },
     /// Also used for Apply on an existing service. An equal spec changes nothing.
     UpdateService {
         id: ServiceId,
         expected: Option<Revision>,
+        #[serde(deserialize_with = "shared")]
         spec: Arc<ServiceSpec>,
     },
     ScaleService {

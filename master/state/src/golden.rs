@@ -60,14 +60,14 @@ fn full_spec() -> ServiceSpec {
         read_only: false,
         options: MountOptions::default(),
     }];
-    spec.container.healthcheck = Some(Healthcheck {
+    spec.container.healthcheck = Some(Box::new(Healthcheck {
         test: HealthTest::Exec(vec!["/ok".to_owned()]),
         interval: std::time::Duration::from_secs(5),
         timeout: std::time::Duration::from_millis(1_500),
         retries: 3,
         start_period: std::time::Duration::ZERO,
         start_interval: std::time::Duration::ZERO,
-    });
+    }));
     spec.restart.delay = Some(std::time::Duration::from_secs(1));
     spec.restart.max_attempts = Some(3);
     spec.placement.constraints = vec!["node.labels.zone != b".parse().expect("a constraint")];

@@ -226,7 +226,7 @@ fn kind(task: &v1::VolumeTask) -> &'static str {
 }
 
 fn db(backup: Option<BackupPolicy>) -> ServiceSpec {
-    let mut spec = ServiceSpec { backup, ..replicated("db", 1) };
+    let mut spec = ServiceSpec { backup: backup.map(Box::new), ..replicated("db", 1) };
     spec.container.mounts.push(Mount {
         kind: MountKind::Volume,
         source: "data".to_owned(),

@@ -27,7 +27,9 @@ async fn append(data: &Path, number: u64) {
     let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
     let entry = Entry {
         log_id: log_id(term_of(&last), last.index + 1),
-        payload: Payload::Normal(Proposal::encode(register(number)).unwrap()),
+        payload: Payload::Normal(
+            Proposal::encode(register(number), skein_master_state::Level::FIRST).unwrap(),
+        ),
     };
     log.blocking_append([entry]).await.unwrap();
     drop(log);

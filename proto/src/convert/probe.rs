@@ -13,9 +13,9 @@ use crate::v1;
 pub(super) fn probes(door: &mut Door<'_>, wire: v1::Probes) -> Probes {
     let mut read = |kind, wire: Option<v1::Probe>| wire.and_then(|wire| probe(door, kind, wire));
     Probes {
-        startup: read(ProbeKind::Startup, wire.startup),
-        readiness: read(ProbeKind::Readiness, wire.readiness),
-        liveness: read(ProbeKind::Liveness, wire.liveness),
+        startup: read(ProbeKind::Startup, wire.startup).map(Box::new),
+        readiness: read(ProbeKind::Readiness, wire.readiness).map(Box::new),
+        liveness: read(ProbeKind::Liveness, wire.liveness).map(Box::new),
     }
 }
 
@@ -62,9 +62,9 @@ fn test_from_wire(door: &mut Door<'_>, field: &impl Fn(&str) -> String, wire: v1
 impl From<&Probes> for v1::Probes {
     fn from(probes: &Probes) -> Self {
         Self {
-            startup: probes.startup.as_ref().map(v1::Probe::from),
-            readiness: probes.readiness.as_ref().map(v1::Probe::from),
-            liveness: probes.liveness.as_ref().map(v1::Probe::from),
+            startup: probes.startup.as_deref().map(v1::Probe::from),
+            readiness: probes.readiness.as_deref().map(v1::Probe::from),
+            liveness: probes.liveness.as_deref().map(v1::Probe::from),
         }
     }
 }

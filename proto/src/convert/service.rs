@@ -86,10 +86,12 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             depends_on: schedule::dependencies(&mut door, wire.depends_on),
             balance: wire.balance.map(|wire| balance_policy(&mut door, *wire)).unwrap_or_default(),
             routes: routes(&mut door, "spec.routes", wire.routes),
-            autoscale: wire.autoscale.map(|wire| autoscale_policy(&mut door, "spec.autoscale", *wire)),
+            autoscale: wire
+                .autoscale
+                .map(|wire| Box::new(autoscale_policy(&mut door, "spec.autoscale", *wire))),
             aliases: wire.aliases,
             monitoring_interval: door.duration("spec.monitoring_interval", wire.monitoring_interval),
-            backup: wire.backup.map(|wire| backup_policy(&mut door, *wire)),
+            backup: wire.backup.map(|wire| Box::new(backup_policy(&mut door, *wire))),
         };
         if let Some(autoscale) = &spec.autoscale {
             autoscale.check_times("spec.autoscale", &mut found);
@@ -149,7 +151,7 @@ fn container(door: &mut Door<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
             .enumerate()
             .map(|(position, wire)| mount(door, position, wire))
             .collect(),
-        healthcheck: wire.healthcheck.and_then(|wire| healthcheck(door, *wire)),
+        healthcheck: wire.healthcheck.and_then(|wire| healthcheck(door, *wire)).map(Box::new),
         probes: wire.probes.map(|wire| probes(door, *wire)).unwrap_or_default(),
         stop_signal: wire.stop_signal,
         stop_grace: door.duration("spec.container.stop_grace", wire.stop_grace).unwrap_or(DEFAULT_STOP_GRACE),
@@ -345,10 +347,10 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             depends_on: spec.depends_on.iter().map(v1::Dependency::from).collect(),
             balance: Some(Box::new((&spec.balance).into())),
             routes: spec.routes.iter().map(v1::Route::from).collect(),
-            autoscale: spec.autoscale.as_ref().map(|policy| Box::new(policy.into())),
+            autoscale: spec.autoscale.as_deref().map(|policy| Box::new(policy.into())),
             aliases: spec.aliases.clone(),
             monitoring_interval: spec.monitoring_interval.map(duration_to_wire),
-            backup: spec.backup.as_ref().map(|policy| Box::new(policy.into())),
+            backup: spec.backup.as_deref().map(|policy| Box::new(policy.into())),
         }
     }
 }
@@ -372,7 +374,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             user: container.user.clone(),
             working_dir: container.working_dir.clone(),
             mounts: container.mounts.iter().map(v1::Mount::from).collect(),
-            healthcheck: container.healthcheck.as_ref().map(|check| Box::new(check.into())),
+            healthcheck: container.healthcheck.as_deref().map(|check| Box::new(check.into())),
             probes: (!container.probes.is_empty()).then(|| Box::new((&container.probes).into())),
             stop_signal: container.stop_signal.clone(),
             stop_grace: Some(duration_to_wire(container.stop_grace)),

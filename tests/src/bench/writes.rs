@@ -6,7 +6,7 @@
 //!
 //! Invariant: both systems run all the time and are measured in turn, so that other load affects both.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result};
 use skein_common::access::Digest;
@@ -27,6 +27,8 @@ use crate::{
 
 const CLIENTS: [usize; 3] = [1, 16, 256];
 const VALUE_BYTES: usize = 256;
+/// Parts of a round. The speed of a shared machine changes within seconds, so the sides take short turns.
+const TURNS: u32 = 4;
 /// The user whose token the clients of a secured cluster have.
 const USER: &str = "bench";
 
@@ -39,9 +41,9 @@ struct Side {
 }
 
 impl Side {
-    async fn load(&self, clients: usize, plan: &Plan, measured: &mut Measured) -> Result<()> {
+    async fn load(&self, clients: usize, time: Duration, measured: &mut Measured) -> Result<()> {
         let before = self.spent()?;
-        let load = load::run(&self.server, self.templates[..clients].to_vec(), plan.load).await?;
+        let load = load::run(&self.server, self.templates[..clients].to_vec(), time).await?;
         measured.add(&load, self.spent()? - before);
         Ok(())
     }
@@ -78,6 +80,15 @@ impl Measured {
     }
 }
 
+async fn in_turn(ours: &Side, theirs: &Side, clients: usize, plan: &Plan) -> Result<(Measured, Measured)> {
+    let mut measured = (Measured::new(), Measured::new());
+    for _ in (0..plan.rounds).flat_map(|_| 0..TURNS) {
+        theirs.load(clients, plan.load / TURNS, &mut measured.1).await?;
+        ours.load(clients, plan.load / TURNS, &mut measured.0).await?;
+    }
+    Ok(measured)
+}
+
 /// Measures Skein beside etcd.
 ///
 /// # Errors
@@ -96,11 +107,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     };
     let mut table = Table::new("Committed writes, 256 bytes, three members, fsync on", "etcd 3.4");
     for clients in counts {
-        let (mut skein, mut etcd) = (Measured::new(), Measured::new());
-        for _ in 0..plan.rounds {
-            theirs.load(clients, plan, &mut etcd).await?;
-            ours.load(clients, plan, &mut skein).await?;
-        }
+        let (skein, etcd) = in_turn(&ours, &theirs, clients, plan).await?;
         let target = (clients > 1).then_some(Target::TimesBeside(1.5));
         table.add(format!("{clients} clients: writes"), skein.rate, Some(etcd.rate), target);
         table.add(format!("{clients} clients: p50"), skein.median, Some(etcd.median), None);
@@ -132,11 +139,7 @@ pub async fn encryption(plan: &Plan) -> Result<Table> {
     let mut table =
         Table::new("Committed writes of a secured cluster, 256 bytes, three masters", "plain text");
     for clients in counts {
-        let (mut with, mut without) = (Measured::new(), Measured::new());
-        for _ in 0..plan.rounds {
-            theirs.load(clients, plan, &mut without).await?;
-            ours.load(clients, plan, &mut with).await?;
-        }
+        let (with, without) = in_turn(&ours, &theirs, clients, plan).await?;
         let target = Some(Target::TimesBeside(0.9));
         table.add(format!("{clients} clients: writes"), with.rate, Some(without.rate), target);
         table.add(format!("{clients} clients: CPU of a write"), with.cpu, Some(without.cpu), None);

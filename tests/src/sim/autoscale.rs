@@ -174,6 +174,6 @@ fn imagine() -> ServiceSpec {
     let mut spec = ServiceSpec::new(NAME, container);
     spec.mode = Mode::Replicated { replicas: 2 };
     spec.resources.reservation.cpu_millis = 50;
-    spec.autoscale = Some(policy);
+    spec.autoscale = Some(Box::new(policy));
     spec
 }

@@ -97,7 +97,7 @@ impl World {
     /// Counts events and planned actions, because a seed tests only what happens in it.
     fn count(&mut self, command: &Command, applied: &Applied) {
         let events = applied.changes.iter().filter_map(|change| match change {
-            Change::Event(event) => Some(event.reason.as_str()),
+            Change::Event(event) => Some(&*event.reason),
             _ => None,
         });
         let changes = match &command.kind {

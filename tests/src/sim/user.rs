@@ -528,11 +528,13 @@ fn probes(name: &str) -> Probes {
         Probe { interval, start_interval: interval / 4, ..Probe::new(ProbeTest::Tcp { port: 80 }) }
     };
     match name {
-        "api" => Probes { readiness: Some(Probe { retries: 1, ..probe(4_000) }), ..Probes::default() },
+        "api" => {
+            Probes { readiness: Some(Box::new(Probe { retries: 1, ..probe(4_000) })), ..Probes::default() }
+        }
         "db" => Probes {
-            startup: Some(probe(2_000)),
-            readiness: Some(Probe { retries: 2, successes: 2, ..probe(3_000) }),
-            liveness: Some(probe(5_000)),
+            startup: Some(Box::new(probe(2_000))),
+            readiness: Some(Box::new(Probe { retries: 2, successes: 2, ..probe(3_000) })),
+            liveness: Some(Box::new(probe(5_000))),
         },
         _ => Probes::default(),
     }

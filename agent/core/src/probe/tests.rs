@@ -71,7 +71,7 @@ fn a_test_is_due_after_its_interval_and_sooner_at_first() {
 
 #[test]
 fn what_is_about_another_container_changes_nothing() {
-    let probes = Probes { readiness: Some(probe(1, 1, 0)), ..Probes::default() };
+    let probes = Probes { readiness: Some(Box::new(probe(1, 1, 0))), ..Probes::default() };
     let mut probing = Probing::default();
     let result = |container: &str, outcome| ProbeResult {
         instance: InstanceId::from_random(1),
@@ -94,7 +94,7 @@ fn what_is_about_another_container_changes_nothing() {
 /// Else a clock that is ahead would keep probes from beginning.
 #[test]
 fn an_engine_whose_clock_is_ahead_delays_nothing() {
-    let probes = Probes { liveness: Some(probe(1, 1, 0)), ..Probes::default() };
+    let probes = Probes { liveness: Some(Box::new(probe(1, 1, 0))), ..Probes::default() };
     let mut probing = Probing::default();
     probing.watch("a", BEGAN + Duration::from_secs(3600), false, BEGAN);
     assert_eq!(probing.due(&probes, BEGAN).0, [ProbeKind::Liveness]);

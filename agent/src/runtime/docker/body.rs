@@ -59,7 +59,7 @@ pub(super) fn body(
         labels: Some(all_labels),
         user: some_text(&spec.user),
         working_dir: some_text(&spec.working_dir),
-        healthcheck: spec.healthcheck.as_ref().map(healthcheck),
+        healthcheck: spec.healthcheck.as_deref().map(healthcheck),
         stop_signal: some_text(&spec.stop_signal),
         stop_timeout: Some(i64::from(whole_seconds(spec.stop_grace))),
         host_config: Some(HostConfig {

@@ -92,7 +92,7 @@ fn values_are_those_of_docker() {
     assert_eq!(container.environment.get("W").map(String::as_str), Some("\u{e9}"));
     assert!(container.removed_environment.contains("GONE"));
     let words = ["/bin/sh", "-c", "a", "b"].map(str::to_owned).to_vec();
-    assert_eq!(container.healthcheck.as_ref().map(|check| &check.test), Some(&HealthTest::Exec(words)));
+    assert_eq!(container.healthcheck.as_deref().map(|check| &check.test), Some(&HealthTest::Exec(words)));
     assert_eq!(spec.ports[0].publish, Publish::Ingress { port: None });
     assert_eq!(spec.resources.limit.cpu_millis, 333);
 }

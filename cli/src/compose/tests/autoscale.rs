@@ -11,7 +11,7 @@ fn policy(text: &str) -> AutoscalePolicy {
         "services:\n  web:\n    image: x\n    deploy: {{ resources: {{ limits: {{ cpus: '1', memory: 1G }} }} }}\n    \
          x-skein:\n      autoscale: {text}\n"
     );
-    stack(&text).services.remove(0).spec.autoscale.unwrap()
+    *stack(&text).services.remove(0).spec.autoscale.unwrap()
 }
 
 #[test]

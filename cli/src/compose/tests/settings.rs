@@ -303,7 +303,7 @@ fn probes_and_what_they_leave_out() {
         path: path.to_owned(),
         headers: headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
     };
-    assert_eq!(probes("liveness: { http: 80 }").liveness, Some(Probe::new(http("/", &[]))));
+    assert_eq!(probes("liveness: { http: 80 }").liveness, Some(Probe::new(http("/", &[])).into()));
     let seconds = Duration::from_secs;
     let full = "startup: { grpc: { port: 81, service: a.B }, interval: 2s, timeout: 3s, retries: 4, start_period: 5s, \
                 start_interval: 100ms }, readiness: { http: { port: 80, path: /x, headers: { Host: web } }, successes: 2, \
@@ -318,12 +318,12 @@ fn probes_and_what_they_leave_out() {
         start_period: seconds(5),
         start_interval: Duration::from_millis(100),
     };
-    assert_eq!(startup, Some(expected));
+    assert_eq!(startup, Some(expected.into()));
     let readiness = readiness.unwrap();
     assert_eq!((readiness.test, readiness.successes), (http("/x", &[("Host", "web")]), 2));
     assert_eq!(readiness.start_interval, Duration::from_millis(200), "never longer than the interval");
     let words = ["pg_isready", "-q"].map(str::to_owned).to_vec();
-    assert_eq!(liveness, Some(Probe::new(ProbeTest::Exec(words))));
+    assert_eq!(liveness, Some(Probe::new(ProbeTest::Exec(words)).into()));
 }
 
 #[test]

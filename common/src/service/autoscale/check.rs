@@ -320,14 +320,14 @@ mod tests {
             (Metric::Load, "capacity"),
             (Metric::External { name: "queue".into(), spread: Spread::Each }, "no source"),
         ] {
-            spec.autoscale = Some(AutoscalePolicy::new(3).with(metric, 70));
+            spec.autoscale = Some(Box::new(AutoscalePolicy::new(3).with(metric, 70)));
             let found = spec.violations().to_string();
             assert!(found.contains("spec.autoscale.targets.") && found.contains(expected), "{found}");
         }
         spec.resources.limit.cpu_millis = 500;
-        spec.autoscale = Some(AutoscalePolicy::new(3).with(Metric::Cpu, 70));
+        spec.autoscale = Some(Box::new(AutoscalePolicy::new(3).with(Metric::Cpu, 70)));
         assert_eq!(spec.violations().to_string(), "");
-        spec.autoscale = Some(AutoscalePolicy::new(100_001).with(Metric::Cpu, 70));
+        spec.autoscale = Some(Box::new(AutoscalePolicy::new(100_001).with(Metric::Cpu, 70)));
         assert!(spec.violations().to_string().contains("spec.autoscale.max: "));
         spec.mode = Mode::Global;
         assert!(spec.violations().to_string().contains("spec.autoscale: "));
@@ -363,7 +363,7 @@ mod tests {
                 protocol: Protocol::Tcp,
                 publish,
             }));
-            spec.autoscale = Some(policy);
+            spec.autoscale = Some(Box::new(policy));
             let found = spec.violations().to_string();
             assert_eq!(!found.contains("spec.autoscale.min: 0 lets it sleep"), wakes, "{publish:?} {found}");
         }

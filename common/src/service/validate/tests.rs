@@ -40,7 +40,7 @@ fn healthcheck(spec: &mut ServiceSpec, test: HealthTest) {
     let (interval, timeout) = (Duration::ZERO, Duration::ZERO);
     let (start_period, start_interval) = (Duration::ZERO, Duration::ZERO);
     let check = Healthcheck { test, interval, timeout, retries: 0, start_period, start_interval };
-    spec.container.healthcheck = Some(check);
+    spec.container.healthcheck = Some(Box::new(check));
 }
 
 /// Each change must violate only its own field.
@@ -142,7 +142,7 @@ fn containers() {
             spec.container.logging = Some(Logging { driver: "json file".into(), ..Logging::default() });
         }),
         ("container.probes.liveness.tcp.port", |spec| {
-            spec.container.probes.liveness = Some(Probe::new(ProbeTest::Tcp { port: 0 }));
+            spec.container.probes.liveness = Some(Box::new(Probe::new(ProbeTest::Tcp { port: 0 })));
         }),
         ("container.configs[0].target", |spec| {
             let (config, target) = ("app".to_owned(), "etc/app.conf".to_owned());

@@ -48,7 +48,7 @@ impl Autoscaler {
     pub fn refits(&mut self, state: &ClusterState, node: Option<Duration>, now: Timestamp) -> Vec<Refit> {
         let mut refits = Vec::new();
         for (id, watched) in self.watched() {
-            let policy = state.service(*id).and_then(|service| service.spec.autoscale.as_ref());
+            let policy = state.service(*id).and_then(|service| service.spec.autoscale.as_deref());
             let Some(policy) = policy else { continue };
             let history = |metric: &Metric| state.demand(*id, metric).cloned();
             refits.extend(watched.forecast.refit(*id, policy, history, node, now));

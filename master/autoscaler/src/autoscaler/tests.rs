@@ -56,7 +56,7 @@ impl World {
             cluster.add_node(node);
         }
         let web = publishing(replicated("web", replicas), 80, Publish::Ingress { port: None });
-        let spec = ServiceSpec { autoscale: Some(policy), ..web };
+        let spec = ServiceSpec { autoscale: Some(Box::new(policy)), ..web };
         let service = cluster.create(spec);
         cluster.settle();
         let nodes = cluster.state.nodes().map(|node| node.id).collect();
@@ -431,7 +431,7 @@ fn a_policy_that_comes_later_knows_the_days_before() {
     let hybrid = AutoscalePolicy { mode: AutoscaleMode::Hybrid, ..policy(1, 9) };
     let by_load = AutoscalePolicy { targets: Vec::new(), capacity_milli: Some(12_500), ..hybrid.clone() };
     for later in [hybrid, by_load.with(Metric::Load, 80)] {
-        let later = ServiceSpec { autoscale: Some(later), ..ServiceSpec::clone(&with_policy) };
+        let later = ServiceSpec { autoscale: Some(Box::new(later)), ..ServiceSpec::clone(&with_policy) };
         world.cluster.update(world.service, later);
         world.pass();
         let mut built = world.keeper.refits(&world.cluster.state, None, world.cluster.now)[0].run();
@@ -457,7 +457,7 @@ fn a_forecast_follows_the_policy() {
     for (policy, need) in [(hybrid, 3.0), (halved, 6.0), (surer, 6.0)] {
         let changed = need > 3.0;
         let spec = ServiceSpec::clone(&world.cluster.state.service(world.service).unwrap().spec);
-        world.cluster.update(world.service, ServiceSpec { autoscale: Some(policy), ..spec });
+        world.cluster.update(world.service, ServiceSpec { autoscale: Some(Box::new(policy)), ..spec });
         world.pass();
         let mut keeper = std::mem::take(&mut world.keeper);
         let due = refits(&world, &mut keeper);

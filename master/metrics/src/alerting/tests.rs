@@ -200,7 +200,10 @@ impl Town {
 
     pub(super) fn reasons(&self) -> Vec<String> {
         let events = self.cluster.state.events();
-        events.filter(|event| event.reason.starts_with("Alert")).map(|event| event.reason.clone()).collect()
+        events
+            .filter(|event| event.reason.starts_with("Alert"))
+            .map(|event| event.reason.to_string())
+            .collect()
     }
 }
 

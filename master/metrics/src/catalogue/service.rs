@@ -50,7 +50,9 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
 /// The replica whose last good backup is the oldest decides. One without any is overdue as if the last one had been made
 /// when its first backup failed, or when the service was changed.
 fn write_backups(samples: &mut Samples, state: &ClusterState, service: &Service, labels: &Labels) {
-    let Some(policy) = service.spec.backup.as_ref().filter(|policy| !policy.cron.is_empty()) else { return };
+    let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
+        return;
+    };
     let live = state.instances_of(service.id).filter(|instance| instance.is_live());
     let known: Vec<_> = live.map(|instance| state.backups_of(service.id, instance.slot)).collect();
     let seconds = |at: Timestamp| at.unix_ms() / 1_000;

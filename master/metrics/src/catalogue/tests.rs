@@ -43,10 +43,11 @@ fn busy() -> (Cluster, InstanceCounters) {
         Publish::Ingress { port: Some(8080) },
     );
     web.resources.limit = web.resources.reservation;
-    web.autoscale = Some(AutoscalePolicy::new(9).with(Metric::Cpu, 80_000));
+    web.autoscale = Some(Box::new(AutoscalePolicy::new(9).with(Metric::Cpu, 80_000)));
     let words = vec!["sh".to_owned()];
     let method = BackupMethod::Dump { dump: words.clone(), load: words };
-    web.backup = Some(BackupPolicy { cron: "@hourly".to_owned(), method, ..BackupPolicy::default() });
+    web.backup =
+        Some(Box::new(BackupPolicy { cron: "@hourly".to_owned(), method, ..BackupPolicy::default() }));
     let web = cluster.create(web);
     for (slot, at) in [(1, 1_700_010_000_000), (2, 1_700_020_000_000)] {
         let change = VolumeChange::BackedUp { at: Timestamp::from_unix_ms(at) };

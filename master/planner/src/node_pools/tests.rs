@@ -235,7 +235,7 @@ fn what_is_foreseen_finds_its_nodes_there_or_lets_them_go() {
         let mut world = World::new(1);
         let burst = world.add(pool("burst", 0, 5));
         let policy = AutoscalePolicy::new(9).with(Metric::Requests, 10);
-        let web = world.cluster.create(ServiceSpec { autoscale: Some(policy), ..big("web", 1) });
+        let web = world.cluster.create(ServiceSpec { autoscale: Some(Box::new(policy)), ..big("web", 1) });
         world.live(seconds(10));
         assert_eq!(world.phases(burst), []);
         foresee(&mut world, web, 3, seconds(130));

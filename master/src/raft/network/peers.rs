@@ -185,8 +185,9 @@ impl Peers {
     #[must_use]
     pub fn clocks(&self) -> Vec<Timestamp> {
         let clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
-        let fresh = clocks.values().filter(|(_, at)| at.elapsed() < CLOCK_AGE);
-        fresh.map(|(time, at)| *time + at.elapsed()).collect()
+        let now = Instant::now();
+        let aged = clocks.values().map(|(time, at)| (*time, now.duration_since(*at)));
+        aged.filter(|(_, age)| *age < CLOCK_AGE).map(|(time, age)| time + age).collect()
     }
 
     /// Whether a member may take part without data. This is so for a learner, and for the only other voter, because

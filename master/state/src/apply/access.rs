@@ -56,7 +56,7 @@ fn change(step: &mut Step<'_>, change: impl FnOnce(&mut AccessState)) {
     change(Arc::make_mut(&mut step.state.access));
 }
 
-fn announce(step: &mut Step<'_>, reason: &str, message: String) -> Answer {
+fn announce(step: &mut Step<'_>, reason: &'static str, message: String) -> Answer {
     step.event(Severity::Info, reason, Subject::Cluster, message);
     Ok(Outcome::Done)
 }

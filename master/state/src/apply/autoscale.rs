@@ -80,7 +80,7 @@ pub(super) fn by_hand(
     replicas: u32,
     stops: bool,
 ) -> Result<Option<Arc<AutoscaleState>>, Rejection> {
-    let Some(policy) = service.spec.autoscale.as_ref().filter(|_| acts(&service.spec)) else {
+    let Some(policy) = service.spec.autoscale.as_deref().filter(|_| acts(&service.spec)) else {
         // When the policy was removed, the user's number replaces the state that it left behind.
         let kept = service.autoscale.clone().filter(|_| service.spec.autoscale.is_some());
         return Ok(kept);
@@ -117,7 +117,7 @@ fn follow_decision(step: &mut Step<'_>, decision: &AutoscaleStep) {
     let stale = service.modified_revision != decision.drawn_from
         || service.spec.replicas() != Some(record.from)
         || !service.is_autoscaled();
-    let most = service.spec.autoscale.as_ref().map_or(0, |policy| policy.max);
+    let most = service.spec.autoscale.as_deref().map_or(0, |policy| policy.max);
     if stale || record.replicas > most.max(record.from) {
         return;
     }

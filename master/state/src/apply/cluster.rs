@@ -89,7 +89,7 @@ mod tests {
             cluster.accept(CommandKind::RaiseLevel { level });
             assert_eq!(cluster.state.level().number(), expected);
         }
-        let events: Vec<_> = cluster.state.events().map(|event| event.reason.as_str()).collect();
+        let events: Vec<_> = cluster.state.events().map(|event| &*event.reason).collect();
         assert_eq!(events, ["UpgradeCompleted"]);
         let loaded = cluster.state.reloaded();
         assert_eq!(loaded.level(), Level::SECOND);

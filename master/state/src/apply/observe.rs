@@ -203,7 +203,7 @@ mod tests {
             assert_eq!(instance.observed.failed_attempts(), failures);
             assert_eq!(instance.failed_revision > Revision::default(), failures > 0);
             let told: Vec<_> = cluster.state.events_after(0).skip(seen).collect();
-            let told: Vec<_> = told.iter().map(|event| (event.reason.as_str(), event.severity)).collect();
+            let told: Vec<_> = told.iter().map(|event| (&*event.reason, event.severity)).collect();
             assert_eq!(told, [("InstanceRestarted", severity)]);
         }
     }

@@ -400,6 +400,6 @@ fn note(step: &Step<'_>, pool: &mut Pool, kind: Kind, node: &str, reason: &str) 
     pool.history.drain(..over);
 }
 
-fn tell(step: &mut Step<'_>, severity: Severity, reason: &str, message: String) {
+fn tell(step: &mut Step<'_>, severity: Severity, reason: &'static str, message: String) {
     step.event(severity, reason, Subject::Cluster, message);
 }

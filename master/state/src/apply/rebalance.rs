@@ -78,7 +78,7 @@ fn start(step: &mut Step<'_>, goal: RebalanceGoal, service: Option<ServiceId>, c
     step.put_settings(Settings { rebalance: Some(run), ..settings });
 }
 
-fn end(step: &mut Step<'_>, reason: &str, how: &str) {
+fn end(step: &mut Step<'_>, reason: &'static str, how: &str) {
     let mut settings = Settings::clone(&step.state.settings);
     let run = settings.rebalance.take();
     settings.rebalanced_at = step.state.time;

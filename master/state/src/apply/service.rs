@@ -3,7 +3,7 @@
 //! Invariant: names and published ports are unique among all services, including those that are being deleted. A
 //! generation never decreases.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use skein_common::{
     FieldViolation, Revision, ServiceId,
@@ -259,13 +259,14 @@ pub(super) fn check_published(
     routes::check(state, id, spec)
 }
 
-fn wanted(spec: &ServiceSpec) -> String {
-    match spec.mode {
-        Mode::Replicated { replicas } => format!("{replicas} × {}", spec.container.image),
-        Mode::Job { completions, .. } => format!("{completions} runs of {}", spec.container.image),
-        Mode::Global => format!("{} on every matching node", spec.container.image),
-        Mode::GlobalJob => format!("one run of {} on every matching node", spec.container.image),
-    }
+fn wanted(spec: &ServiceSpec) -> impl fmt::Display {
+    let image = &spec.container.image;
+    fmt::from_fn(move |f| match spec.mode {
+        Mode::Replicated { replicas } => write!(f, "{replicas} × {image}"),
+        Mode::Job { completions, .. } => write!(f, "{completions} runs of {image}"),
+        Mode::Global => write!(f, "{image} on every matching node"),
+        Mode::GlobalJob => write!(f, "one run of {image} on every matching node"),
+    })
 }
 
 fn not_found(id: ServiceId) -> Rejection {

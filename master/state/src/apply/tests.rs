@@ -43,7 +43,7 @@ fn refused(applied: &Applied) -> &str {
 fn reasons(applied: &Applied) -> Vec<&str> {
     let event = |change: &'_ Change| matches!(change, Change::Event(_));
     let events = applied.changes.iter().filter(|change| event(change));
-    events.map(|c| if let Change::Event(e) = c { e.reason.as_str() } else { "" }).collect()
+    events.map(|c| if let Change::Event(e) = c { &*e.reason } else { "" }).collect()
 }
 
 fn sound(cluster: &Cluster) {
@@ -481,7 +481,8 @@ fn readiness_moves_forward_within_a_phase_and_is_told() {
         }
         sound(&cluster);
     }
-    let told: Vec<_> = cluster.state.events_after(2).map(|e| (e.reason.clone(), e.message.clone())).collect();
+    let told: Vec<_> =
+        cluster.state.events_after(2).map(|e| (e.reason.to_string(), e.message.clone())).collect();
     let expected = [
         ("InstanceNotReady", "web.1 on n1 is not ready: HTTP 503"),
         ("InstanceReady", "web.1 on n1 is ready again"),
@@ -549,7 +550,8 @@ fn what_happened_is_told() {
     assert_eq!(seen, 0);
     cluster.accept(report(2, Phase::Assigned, Some(1)));
     cluster.accept(report(2, Phase::Failed, Some(3)));
-    let told: Vec<_> = cluster.state.events_after(2).map(|e| (e.reason.clone(), e.message.clone())).collect();
+    let told: Vec<_> =
+        cluster.state.events_after(2).map(|e| (e.reason.to_string(), e.message.clone())).collect();
     let expected = [
         ("InstanceRestarted", "web.1 on n1 is restarted, attempt 2: exit code 1"),
         ("InstanceFailed", "web.1 on n1 failed: exit code 3"),

@@ -74,7 +74,7 @@ fn commands(service: ServiceId, drawn_from: Revision) -> Vec<Command> {
 fn state() -> ClusterState {
     let mut cluster = Cluster::new(1);
     let mut spec = replicated("web", 2);
-    spec.autoscale = Some(AutoscalePolicy::new(9).with(Metric::Requests, 10));
+    spec.autoscale = Some(Box::new(AutoscalePolicy::new(9).with(Metric::Requests, 10)));
     let id = cluster.create(spec);
     let drawn_from = cluster.state.service(id).map(|service| service.modified_revision).unwrap_or_default();
     for command in commands(id, drawn_from) {

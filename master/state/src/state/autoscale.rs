@@ -114,7 +114,7 @@ impl Service {
     /// whatever its minimum is.
     #[must_use]
     pub fn is_stopped_by_hand(&self) -> bool {
-        let min = self.spec.autoscale.as_ref().map_or(0, |policy| policy.min);
+        let min = self.spec.autoscale.as_deref().map_or(0, |policy| policy.min);
         let known = self.autoscale.as_deref();
         let (asleep, stopped) = known.map_or((false, false), |state| (state.asleep, state.stopped));
         self.spec.replicas() == Some(0) && !asleep && (min > 0 || stopped)
@@ -124,7 +124,7 @@ impl Service {
 /// Whether the policy of the spec determines the number of instances.
 #[must_use]
 pub fn acts(spec: &ServiceSpec) -> bool {
-    let mode = spec.autoscale.as_ref().map(|policy| policy.mode);
+    let mode = spec.autoscale.as_deref().map(|policy| policy.mode);
     spec.replicas().is_some() && mode.is_some_and(|mode| mode != AutoscaleMode::Off)
 }
 

@@ -52,7 +52,7 @@ impl ClusterState {
     /// program is the backup.
     #[must_use]
     pub fn saved_volumes(&self, service: &Service, slot: Slot, node: NodeId) -> Vec<String> {
-        let policy = service.spec.backup.as_ref();
+        let policy = service.spec.backup.as_deref();
         if policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. })) {
             return Vec::new();
         }

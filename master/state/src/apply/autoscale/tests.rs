@@ -22,7 +22,7 @@ fn policy(min: u32, max: u32) -> AutoscalePolicy {
 
 fn scaled(replicas: u32, policy: Option<AutoscalePolicy>) -> ServiceSpec {
     let web = publishing(replicated("web", replicas), 80, Publish::Ingress { port: None });
-    ServiceSpec { autoscale: policy, ..web }
+    ServiceSpec { autoscale: policy.map(Box::new), ..web }
 }
 
 fn record(from: u32, replicas: u32) -> DecisionRecord {
@@ -62,7 +62,7 @@ fn number(cluster: &Cluster, id: ServiceId) -> u32 {
 }
 
 fn reasons(cluster: &Cluster) -> Vec<&str> {
-    cluster.state.events().map(|event| event.reason.as_str()).collect()
+    cluster.state.events().map(|event| &*event.reason).collect()
 }
 
 #[test]
