@@ -15,10 +15,11 @@ use std::{
 };
 
 use skein_common::NodeId;
+use skein_master_consensus::clock;
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
-    clock, current_call,
+    current_call,
     sessions::registry::{Mailbox, Registry},
     status::SessionError,
     term_tasks::TermTasks,

@@ -24,6 +24,7 @@ use skein_common::{
     service::{Calendar, Schedule},
 };
 use skein_master_backup::{BackupError, Header, Master, file};
+use skein_master_consensus::store::Store;
 use skein_master_metrics::catalogue::BackupFacts;
 use skein_master_state::ClusterState;
 use tokio::task::spawn_blocking;
@@ -34,7 +35,7 @@ pub use self::{
     stored::StoredBackup,
     target::{BackupTarget, ReadError},
 };
-use crate::{security::Security, store::Store};
+use crate::security::Security;
 
 /// When backups are made if only the folder is set.
 pub const DEFAULT_SCHEDULE: &str = "0 3 * * *";

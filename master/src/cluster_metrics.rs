@@ -9,6 +9,7 @@ pub mod recorder;
 use std::sync::Arc;
 
 use skein_common::{Timestamp, load::LoadSums, metric::process};
+use skein_master_consensus::store::{Role, Store};
 use skein_master_metrics::{
     catalogue::{self, ClusterFacts, MasterFacts, MemberFacts},
     series::Sample,
@@ -20,7 +21,6 @@ use crate::{
     load,
     measurements::Measurements,
     sessions::registry::Registry,
-    store::{Role, Store},
 };
 
 /// What the metrics of the cluster are computed from.

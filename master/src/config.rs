@@ -15,6 +15,7 @@ use std::{
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use serde::Deserialize;
+use skein_master_consensus::store::Timing;
 use skein_security::TokenText;
 use skein_shell::{
     logs::LogFormat,
@@ -29,7 +30,6 @@ use crate::{
         MasterConfig,
         joining::{Join, KeySource},
     },
-    store::Timing,
 };
 
 const DEFAULT_API: &str = "127.0.0.1:7070";

@@ -42,11 +42,12 @@ mod volume;
 pub mod watch;
 pub mod write;
 
+use skein_master_consensus::{shared::Shared, store::Store};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
-use crate::{backup::Backups, leadership::LeaderHandle, store::Store};
-use crate::{security::Security, shared::Shared};
+use crate::security::Security;
+use crate::{backup::Backups, leadership::LeaderHandle};
 use exec::ExecCalls;
 use forward_to_leader::Forwarder;
 use logs::LogCalls;
@@ -82,7 +83,23 @@ impl Caller {
 }
 
 /// Implements all services of the API. [`Shared`], because the future of every call holds it.
-pub type Api = Shared<ApiParts>;
+#[derive(Debug, Clone)]
+pub struct Api(Shared<ApiParts>);
+
+impl Api {
+    #[must_use]
+    pub fn new(parts: ApiParts) -> Self {
+        Self(Shared::new(parts))
+    }
+}
+
+impl std::ops::Deref for Api {
+    type Target = ApiParts;
+
+    fn deref(&self) -> &ApiParts {
+        &self.0
+    }
+}
 
 /// What every service of the API needs.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use skein_master_consensus::store::Store;
 use skein_master_state::{
     Command, CommandKind,
     access::{AccessCommand, Token, TokenKind},
@@ -10,7 +11,7 @@ use skein_master_state::{
 };
 use skein_security::{Purpose, TokenText};
 
-use crate::{security::Security, store::Store};
+use crate::security::Security;
 
 /// How long the node may take to join.
 const VALID_FOR: Duration = Duration::from_hours(24);

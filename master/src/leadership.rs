@@ -3,11 +3,16 @@
 //! Invariant: leader-only tasks exist only inside [`Role::Leader`], and leaving that variant waits for their end. They
 //! see a state at least as new as the first entry of their own term: before one linearizable read no task starts, and
 //! no agent or caller is admitted.
-//! Deliberately not here: elections (`store`). Leadership is not a lock; only the log decides.
+//! Deliberately not here: elections (`master/consensus`). Leadership is not a lock; only the log decides.
 
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::ClusterId;
+use skein_master_consensus::{
+    clock,
+    shared::Shared,
+    store::{MemberNode, MembershipError, Store},
+};
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{Command, CommandKind, Outcome, access::AccessCommand, command::Actor};
 use tokio::{
@@ -19,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     agent_streams::{exec::ExecStreams, logs::LogStreams},
     backup::Backups,
-    clock,
     cluster_metrics::{ClusterMetrics, recorder},
     controllers::{
         alerts::{self, LeaderAlerts},
@@ -35,8 +39,6 @@ use crate::{
     notify::Notifier,
     security::Security,
     sessions::{Dispatch, Receivers, SessionContext, dispatcher::Dispatcher},
-    shared::Shared,
-    store::{MemberNode, MembershipError, Store},
     term_tasks::TermTasks,
     volumes::{self, LeaderVolumes, VolumeStreams},
 };

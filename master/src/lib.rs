@@ -1,11 +1,11 @@
-//! The master process: Raft, the API, the sessions of agents, and the leader's control loops.
+//! The master process: the API, the sessions of agents, and the leader's control loops.
 //!
 //! Invariant: decisions are made in the four pure crates (planner, autoscaler, metrics, state); this crate carries them
 //! out. Input from outside causes a typed error, never a panic.
+//! Deliberately not here: Raft (`master/consensus`).
 
 pub mod agent_streams;
 pub mod backup;
-pub mod clock;
 pub mod cluster_metrics;
 pub mod config;
 pub mod controllers;
@@ -17,17 +17,13 @@ pub mod leadership;
 pub mod listener;
 pub mod load;
 pub mod measurements;
-pub mod meter;
 pub mod notify;
 pub mod outbox;
 pub mod provider;
-pub mod raft;
 pub mod security;
 pub mod server;
 pub mod sessions;
-pub mod shared;
 pub mod status;
-pub mod store;
 pub mod term_tasks;
 pub mod usage;
 pub mod volumes;

@@ -8,9 +8,9 @@ use mimalloc::MiMalloc;
 use skein_master::{
     backup::restore,
     config::{Config, Task},
-    raft::recover,
     server::{Master, StartError, joining},
 };
+use skein_master_consensus::raft::recover;
 use skein_shell::{
     logs::{self, LogFormat},
     open_files,

@@ -23,6 +23,7 @@ use std::{
 use arc_swap::ArcSwap;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use skein_common::{Timestamp, access::Digest};
+use skein_master_consensus::clock::{self, Beginning};
 use skein_master_state::access::AccessState;
 use skein_security::{ClusterKey, TokenText, Trust, connect::TlsClients, sealing, tls::ApiServer};
 use tokio::time::sleep;
@@ -32,7 +33,6 @@ pub use self::{
     key_files::{KEY_FILE, KeyFiles},
     key_ring::{HeldKey, KeyRing},
 };
-use crate::clock::{self, Beginning};
 
 /// Cluster addresses of the masters that this one joins, a line each.
 pub const MASTERS_FILE: &str = "joins";

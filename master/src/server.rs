@@ -16,6 +16,10 @@ mod status_codes;
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
+use skein_master_consensus::{
+    raft::identity::IdentityError,
+    store::{FatalHandler, MasterVersion, MemberNode, OpenError, Store, StoreOptions, Timing, UPGRADE_DELAY},
+};
 use skein_master_planner::liveness::LivenessConfig;
 use skein_proto::v1::{
     access_service_server::AccessServiceServer, agent_service_server::AgentServiceServer,
@@ -51,9 +55,7 @@ use crate::{
     grpc::{Api, ApiParts, watch::Watches},
     leadership::{self, LeaderHandle, RoleKeeper},
     notify::{Notifier, leaderless},
-    raft::identity::IdentityError,
     security::{KeyFiles, KeyRing, Security},
-    store::{FatalHandler, MasterVersion, MemberNode, OpenError, Store, StoreOptions, Timing, UPGRADE_DELAY},
 };
 
 /// Timeout for the transfer of leadership when stopping.

@@ -16,6 +16,7 @@ mod succession;
 use std::{sync::Arc, time::Duration};
 
 use skein_common::{ClusterId, NodeId, monitoring::Monitoring};
+use skein_master_consensus::store::Store;
 use skein_master_planner::liveness::LivenessConfig;
 use skein_proto::v1::{self, session_response::Message};
 use tokio::sync::watch;
@@ -26,7 +27,6 @@ use crate::{
     measurements::Measurements,
     outbox::Outbox,
     security::Security,
-    store::Store,
     term_tasks::TermTasks,
 };
 use drains::DrainProgress;

@@ -11,16 +11,14 @@ use std::{collections::HashMap, time::Duration};
 
 use hyper::HeaderMap;
 use skein_common::{Revision, Violations};
+use skein_master_consensus::store::{Compacted, MembershipError, ProposeError, ReadError};
 use skein_master_state::{Rejection, authorization::Denied, command::Precondition};
 use skein_proto::{InvalidMessage, ProtocolRange, v1::Access};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, PreconditionViolation, StatusExt as _};
 
 pub use self::{exec::ExecError, volume::VolumeError};
-use crate::{
-    security::KeyChangeError,
-    store::{Compacted, MembershipError, ProposeError, ReadError},
-};
+use crate::security::KeyChangeError;
 
 /// `ErrorInfo.domain` of every error.
 pub const DOMAIN: &str = "skein.io";

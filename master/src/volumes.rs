@@ -23,6 +23,7 @@ use skein_common::{
     InstanceId, NodeId, ServiceId,
     instance::{Instance, Slot},
 };
+use skein_master_consensus::store::Store;
 use skein_master_state::{
     ClusterState, Command, CommandKind,
     command::Actor,
@@ -40,8 +41,8 @@ pub use self::{
     copy::CopyOrder,
     restore::RestoreOrder,
 };
+use crate::security::Security;
 pub use crate::status::VolumeError;
-use crate::{security::Security, store::Store};
 
 /// Longest text of an error that is recorded.
 const MAX_REASON: usize = 1024;

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use gate::Door;
 use harness::{Cluster, patiently, register, register_as};
 use skein_common::Revision;
-use skein_master::store::{
+use skein_master_consensus::store::{
     Compacted, FeedEnd, MasterVersion, MembershipError, ProposeError, Role, StoreOptions,
 };
 use skein_master_state::{Command, CommandKind, Level, command::Actor};

@@ -171,7 +171,7 @@ fn dependencies(manifest: &str) -> Vec<String> {
 fn each_library_of_the_outside_has_one_door() {
     // Each crate, and the paths that may use it.
     const DOORS: &[(&str, &[&str])] = &[
-        ("openraft", &["master/src/raft", "master/src/store", "master/tests/raft"]),
+        ("openraft", &["master/consensus/src", "master/tests/raft"]),
         ("bollard", &["agent/src/runtime", "agent/tests/docker", "tests/"]),
         ("sysinfo", &["agent/src/"]),
         ("croner", &["common/src/service/schedule"]),

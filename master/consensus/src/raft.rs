@@ -1,9 +1,7 @@
 //! Consensus: the types that openraft is instantiated with. Nothing here makes decisions.
 //!
-//! Invariant: openraft is named only under `raft/`, in this file and in `store.rs`; all other code uses
-//! [`crate::store::Store`]. An upgrade of openraft therefore changes only these files. The disk format and the wire
-//! format are our own (`raft/codec.rs`), not openraft's.
-//! Deliberately not here: what a command does (`skein-master-state`), access checks (`grpc/`).
+//! Invariant: the disk format and the wire format are our own (`raft/codec.rs`), not openraft's.
+//! Deliberately not here: what a command does (`skein-master-state`), access checks (`master`).
 
 use std::{
     fmt,
@@ -49,7 +47,7 @@ openraft::declare_raft_types!(
 );
 
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-pub type Vote = openraft::alias::VoteOf<TypeConfig>;
+pub type Vote = openraft::Vote<openraft::impls::leader_id_std::LeaderId<u64, u64>>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub type Payload = openraft::alias::PayloadOf<TypeConfig>;
 pub type Membership = openraft::Membership<u64, MemberNode>;
@@ -86,7 +84,7 @@ pub fn member_id(name: &str) -> u64 {
     fnv1a(name.as_bytes()).max(1)
 }
 
-pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
+pub fn fnv1a(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))

@@ -2,7 +2,7 @@
 //!
 //! The compiler checks of every future that a task runs whether all types in it may go to another thread. It goes
 //! through a store and its consensus library anew for each function that holds one, which took most of the time in
-//! which this crate was compiled. A [`Shared`] answers the question once, where it is created.
+//! which the master was compiled. A [`Shared`] answers the question once, where it is created.
 
 use std::{fmt, ops::Deref, sync::Arc};
 

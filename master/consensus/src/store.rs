@@ -2,7 +2,7 @@
 //!
 //! Invariant: `snapshot` never blocks. `propose` and `linearize` always return within seconds, whatever the other
 //! masters do. "Not proposed" is returned only when that is certain.
-//! Deliberately not here: what a command does (`skein-master-state`), access checks (`grpc/`).
+//! Deliberately not here: what a command does (`skein-master-state`), access checks (`master`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,8 +55,8 @@ pub(crate) use leadership::LastHeard;
 pub use leadership::{Leadership, leaderless};
 pub(crate) use membership::Change;
 pub use membership::MembershipError;
-pub use propose::ProposeError;
-pub(crate) use propose::{Attempt, LEADER_PATIENCE};
+pub(crate) use propose::Attempt;
+pub use propose::{LEADER_PATIENCE, ProposeError};
 pub use raft_server::RaftServer;
 pub use read::ReadError;
 pub use state_comparison::{Comparison, ReplaceStateError};
@@ -333,7 +333,7 @@ impl Store {
     }
 
     /// A shared reference to the newest state, for tasks that read it often.
-    pub(crate) fn state(&self) -> Arc<ArcSwap<ClusterState>> {
+    pub fn state(&self) -> Arc<ArcSwap<ClusterState>> {
         self.0.published.state.clone()
     }
 

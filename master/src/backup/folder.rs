@@ -11,11 +11,11 @@ use std::{
 
 use skein_common::ClusterId;
 use skein_master_backup::{BackupError, Header, file};
+use skein_master_consensus::raft::log_store::sync_folder;
 use skein_master_state::ClusterState;
 use skein_security::ClusterKey;
 
 use super::stored::{StoredBackup, expired, newest_first, verify};
-use crate::raft::log_store::sync_folder;
 
 const INCOMPLETE: &str = "incomplete";
 

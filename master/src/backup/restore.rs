@@ -1,7 +1,7 @@
 //! Makes a cluster of one master out of a backup, when no master has its data any more.
 //!
 //! Invariant: the backup is read completely before anything is written.
-//! Deliberately not here: the new data (`raft/new_formation.rs`), and how a backup is made (`backup.rs`).
+//! Deliberately not here: the new data (`master/consensus`), and how a backup is made (`backup.rs`).
 
 use std::{
     error::Error,
@@ -15,19 +15,21 @@ use std::{
 use futures_util::future::BoxFuture;
 use skein_common::{Revision, Timestamp};
 use skein_master_backup::{BackupError, Header, Master, file};
+use skein_master_consensus::{
+    clock,
+    raft::{
+        MemberNode,
+        identity::{Identity, IdentityError},
+        log_store::{self, OpenLogError},
+        new_formation::{LoneMaster, ReplaceError, add_others},
+        recover::copy_other_files,
+    },
+};
 use skein_master_state::{ClusterState, CommandKind, command::RecoveryCommand, invariant};
 use skein_security::{ClusterKey, TokenText, cluster_key::ClusterKeyError};
 
-use crate::raft::{
-    MemberNode,
-    identity::{Identity, IdentityError},
-    log_store::{self, OpenLogError},
-    new_formation::{LoneMaster, ReplaceError, add_others},
-    recover::copy_other_files,
-};
 use crate::{
     backup::bucket::{BucketError, BucketFolder, BucketSettings, bucket_url},
-    clock,
     security::TLS_ONLY_FILE,
 };
 

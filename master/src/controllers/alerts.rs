@@ -19,6 +19,7 @@ use skein_common::{
     alert::{GroupKey, ReceiverKind},
     batches::by_size,
 };
+use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
 use skein_master_metrics::alerting::{self, AlertFacts, Notice, ReceiverTally, RuleSet, Warmth};
 use skein_master_state::{
     Command, CommandKind,
@@ -33,7 +34,6 @@ use tokio::{
 use crate::{
     measurements::MetricHistory,
     notify::{self, Notifier, NotifyError},
-    store::{MAX_COMMAND_BYTES, Store},
     term_tasks::TermTasks,
 };
 

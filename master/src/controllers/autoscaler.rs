@@ -16,6 +16,7 @@ use std::{
 
 use skein_common::{NodeId, ServiceId, Timestamp, batches::by_size, load::LoadReport};
 use skein_master_autoscaler::{Autoscaler, Observations};
+use skein_master_consensus::{clock::Beginning, store::Store};
 use skein_master_planner::node_pools;
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use tokio::{
@@ -25,7 +26,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::sources::{Key, NoNumber};
-use crate::{clock::Beginning, store::Store, usage::UsageStore};
+use crate::usage::UsageStore;
 
 /// Default time between two passes.
 pub const DEFAULT_PERIOD: Duration = Duration::from_secs(5);

@@ -5,13 +5,11 @@
 
 use std::{error::Error, time::Duration};
 
+use skein_master_consensus::store::Store;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    backup::{BackupPlan, Backups},
-    store::Store,
-};
+use crate::backup::{BackupPlan, Backups};
 
 /// The clock may be set while this task waits.
 const LOOK_EVERY: Duration = Duration::from_mins(1);

@@ -13,12 +13,11 @@ use std::{
 };
 
 use skein_common::NodeId;
+use skein_master_consensus::store::Store;
 use skein_master_planner::liveness::{FailureDetector, LivenessConfig};
 use skein_master_state::{Command, CommandKind, command::Actor};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
-
-use crate::store::Store;
 
 /// Time between two checks, and so the longest delay until a silent node is declared down.
 const JUDGE_EVERY: Duration = Duration::from_millis(500);

@@ -7,14 +7,13 @@
 use std::{error::Error, time::Duration};
 
 use skein_common::{batches::by_size, instance::News};
+use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
 use skein_master_state::{
     ClusterState, Command, CommandKind,
     command::{Actor, Report},
 };
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
-
-use crate::store::{MAX_COMMAND_BYTES, Store};
 
 /// Messages that wait for the observer. When the queue is full, the session waits, and with it its agent.
 const QUEUE: usize = 1024;

@@ -9,16 +9,16 @@ use std::{collections::BTreeMap, error::Error, future, mem, panic, sync::Arc, ti
 
 use futures_util::FutureExt as _;
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};
+use skein_master_consensus::{
+    clock,
+    store::{ChangeBatch, Feed, FeedEnd, Store},
+};
 use skein_master_planner::orchestrator::{self, Planned, Scope};
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    clock,
-    measurements::Measurements,
-    store::{ChangeBatch, Feed, FeedEnd, Store},
-};
+use crate::measurements::Measurements;
 
 /// Time between two full passes.
 const FULL_PASS_EVERY: Duration = Duration::from_secs(30);

@@ -15,6 +15,7 @@ use std::{
 
 use futures_util::FutureExt as _;
 use skein_common::{PoolId, Timestamp, pool::PoolSpec};
+use skein_master_consensus::{clock, store::Store};
 use skein_master_planner::node_pools::{
     Call, Failures, LIST, Listing, Listings, NodeOperation, PoolController,
 };
@@ -30,10 +31,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    clock,
     join_tokens::JoinTokens,
     provider::{self, Provider, ProviderContext},
-    store::Store,
 };
 
 /// Time between two passes over all pools.

@@ -17,6 +17,7 @@ use skein_common::{
     ServiceId,
     service::{Metric, MetricSource},
 };
+use skein_master_consensus::store::Store;
 use skein_master_state::ClusterState;
 use skein_proto::v1::{GetMetricRequest, metric_source_client::MetricSourceClient};
 use tokio::{
@@ -27,10 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 
 use super::autoscaler::LeaderAutoscaling;
-use crate::{
-    http_client::{Bounds, Call, send},
-    store::Store,
-};
+use crate::http_client::{Bounds, Call, send};
 
 /// Timeout of one query.
 const WITHIN: Duration = Duration::from_secs(3);

@@ -2,15 +2,14 @@
 //!
 //! Invariant: the state of a master is replaced at most once in [`REPLACE_EVERY`]. If it differs again before that, the
 //! alert `MasterStateDiffers` fires. Nothing is written to the log while the states are equal and nothing changes.
-//! Deliberately not here: which state is right, and how it is replaced (`store/state_comparison.rs`).
+//! Deliberately not here: which state is right, and how it is replaced (`master/consensus`).
 
 use std::{collections::BTreeMap, error::Error, time::Duration};
 
 use skein_common::Revision;
+use skein_master_consensus::store::{Comparison, ProposeError, Store};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-
-use crate::store::{Comparison, ProposeError, Store};
 
 /// Time between two comparisons. Each master encodes its whole state for one.
 const COMPARE_EVERY: Duration = Duration::from_mins(1);

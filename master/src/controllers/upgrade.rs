@@ -2,15 +2,14 @@
 //!
 //! Invariant: the level rises only if every member has just said that it supports the new one, and all of them have done
 //! so for a while. Until then a master can go back to the version before. A new leader measures this time anew.
-//! Deliberately not here: what happens to commands above the level (`store/upgrade.rs`).
+//! Deliberately not here: what happens to commands above the level (`master/consensus`).
 
 use std::{error::Error, time::Duration};
 
+use skein_master_consensus::store::{MemberVersion, Store};
 use skein_master_state::{ClusterState, Command, CommandKind, Level, command::Actor};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-
-use crate::store::{MemberVersion, Store};
 
 /// Time between two questions to the other masters. They are asked only while the level can rise.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -86,8 +85,9 @@ impl Support {
 
 #[cfg(test)]
 mod tests {
+    use skein_master_consensus::raft::version::MasterVersion;
+
     use super::*;
-    use crate::raft::version::MasterVersion;
 
     const NEW: Option<Level> = Some(Level::SECOND);
     const OLD: Option<Level> = Some(Level::FIRST);

@@ -10,6 +10,7 @@ use skein_common::{
     },
     metric::Matcher,
 };
+use skein_master_consensus::clock;
 use skein_master_metrics::alerting::{Mute, Notice, NoticeAlert, RuleSet, mutes, receivers_of, violations};
 use skein_master_state::{CommandKind, Outcome, Rejection, alerts::Alerts, command::ObjectKind};
 use skein_proto::{
@@ -19,7 +20,7 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use super::{Answer, Api, decode, forward_to_leader::Answerer, read, view, write::Checks};
-use crate::{clock, controllers::alerts::LeaderAlerts, http_client, notify, status::CallError};
+use crate::{controllers::alerts::LeaderAlerts, http_client, notify, status::CallError};
 
 /// A silence must end at some time.
 const LONGEST_SILENCE: Duration = Duration::from_hours(24 * 365);

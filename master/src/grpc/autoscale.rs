@@ -14,6 +14,7 @@ use skein_master_autoscaler::{
     ByMetric, Decision, Forecaster, Foreseen, InstanceSample, Memory, Proposal, Question, Reading,
     SampleState, Shared, Signals, Wish, aim, decide,
 };
+use skein_master_consensus::clock;
 use skein_master_state::scaling_decision::{Burst, Reason, Source, Step};
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire, timestamp_to_wire},
@@ -24,7 +25,7 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use super::{Answer, Api, aside, decode, forward_to_leader::Answerer, read, scaling};
-use crate::{clock, status::CallError};
+use crate::status::CallError;
 
 const MAX_INSTANCES: usize = 10_000;
 const MAX_DEMAND: usize = 100_000;

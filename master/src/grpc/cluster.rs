@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skein_common::{ServiceId, Timestamp, Violations, cluster::RebalanceGoal};
+use skein_master_consensus::store::MemberNode;
 use skein_master_planner::orchestrator::dry_run::{self, Move};
 use skein_master_state::{ClusterState, CommandKind};
 use skein_proto::{
@@ -12,7 +13,7 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use super::{Answer, Api, aside, decode, read, view, write::Checks};
-use crate::{status::CallError, store::MemberNode};
+use crate::status::CallError;
 
 #[tonic::async_trait]
 impl ClusterService for Api {

@@ -8,6 +8,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{ConfigId, access::Digest};
+use skein_master_consensus::store::Member;
 use skein_master_state::{
     Rejection,
     access::{AccessCommand, AccessState, SealedVersion},
@@ -28,7 +29,6 @@ use super::{
 use crate::{
     security::{KeyChangeError, Security},
     status::CallError,
-    store::Member,
 };
 
 /// Encrypted secrets in one command. A single one can have half a megabyte.

@@ -6,6 +6,7 @@ use skein_common::{
     ConfigId,
     config::{Config, ConfigSpec},
 };
+use skein_master_consensus::clock;
 use skein_master_state::{ClusterState, CommandKind, Outcome, Rejection, command::ObjectKind};
 use skein_proto::{
     convert::timestamp_to_wire,
@@ -14,7 +15,7 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use super::{Answer, Api, decode, page::PageRequest, read, write::Checks};
-use crate::{clock, status::CallError};
+use crate::status::CallError;
 
 #[tonic::async_trait]
 impl ConfigService for Api {

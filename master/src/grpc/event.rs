@@ -2,6 +2,7 @@
 
 use std::iter;
 
+use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{ClusterState, state::Change};
 use skein_proto::v1::{self, event_service_server::EventService};
 use tonic::{Request, Response};
@@ -12,7 +13,7 @@ use super::{
     read, view,
     watch::{Snapshot, Topic},
 };
-use crate::{outbox::Delivery, status::CallError, store::ChangeBatch};
+use crate::{outbox::Delivery, status::CallError};
 
 #[tonic::async_trait]
 impl EventService for Api {

@@ -20,6 +20,7 @@ use skein_common::{
     Violations,
     instance::{Desired, Instance},
 };
+use skein_master_consensus::store::Store;
 use skein_master_state::{ClusterState, authorization};
 use skein_proto::{
     STDIN_PIECE, STDIN_WINDOW,
@@ -47,7 +48,6 @@ use crate::{
     },
     sessions::registry::{Mailbox, Registry},
     status::{CallError, ExecError},
-    store::Store,
     term_tasks::TermTasks,
 };
 

@@ -11,6 +11,10 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use skein_common::access::Caller;
+use skein_master_consensus::{
+    shared::Shared,
+    store::{Leadership, Store},
+};
 use skein_security::{Trust, connect::TrustVersion};
 use tokio::time::{Instant, timeout_at};
 use tonic::{
@@ -25,9 +29,7 @@ use crate::{
     current_call,
     leadership::{LeaderHandle, LeaderServices},
     security::Security,
-    shared::Shared,
     status::CallError,
-    store::{Leadership, Store},
 };
 
 const MARK: &str = "skein-handed-on";

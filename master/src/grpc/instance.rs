@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{NodeId, ServiceId, instance::Instance};
+use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{ClusterState, Rejection, state::Change};
 use skein_proto::v1::{
     self, instance_service_client::InstanceServiceClient, instance_service_server::InstanceService,
@@ -19,7 +20,7 @@ use super::{
     read, view,
     watch::{Snapshot, Topic, change_type},
 };
-use crate::{outbox::Delivery, status::CallError, store::ChangeBatch};
+use crate::{outbox::Delivery, status::CallError};
 
 #[tonic::async_trait]
 impl InstanceService for Api {

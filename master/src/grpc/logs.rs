@@ -16,6 +16,7 @@ use skein_common::{
     InstanceId, ServiceId, Violations,
     instance::{Desired, Instance},
 };
+use skein_master_consensus::store::{Feed, Store};
 use skein_master_state::{ClusterState, state::Change};
 use skein_proto::v1::{self, instance_service_client::InstanceServiceClient, stream_logs_request::Source};
 use tokio::sync::{Semaphore, mpsc};
@@ -37,7 +38,6 @@ use crate::{
     },
     sessions::registry::Mailbox,
     status::CallError,
-    store::{Feed, Store},
     term_tasks::TermTasks,
 };
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use skein_common::{NodeId, node::Node};
+use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{
     ClusterState, CommandKind, Outcome, Rejection,
     command::Precondition,
@@ -20,7 +21,7 @@ use super::{
     read, view,
     watch::{Snapshot, Topic, change_type},
 };
-use crate::{outbox::Delivery, status::CallError, store::ChangeBatch};
+use crate::{outbox::Delivery, status::CallError};
 
 #[tonic::async_trait]
 impl NodeService for Api {

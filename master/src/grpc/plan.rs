@@ -6,12 +6,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{ServiceId, Timestamp, Violations, service::ServiceSpec};
+use skein_master_consensus::raft::fnv1a;
 use skein_master_planner::orchestrator::dry_run::changes::{self, Fate, What};
 use skein_master_state::{ClusterState, Rejection, command::Precondition};
 use skein_proto::v1;
 
 use super::{Api, Caller, aside_for_caller, read, view};
-use crate::{raft::fnv1a, status::CallError};
+use crate::status::CallError;
 
 impl Api {
     pub(super) async fn foresee(

@@ -10,6 +10,7 @@ use skein_common::{
     PoolId, Timestamp, Violations,
     pool::{ManualSize, Pool, PoolSpec},
 };
+use skein_master_consensus::clock;
 use skein_master_planner::node_pools::{self, Listings};
 use skein_master_state::{ClusterState, CommandKind, Outcome, Rejection, command::ObjectKind};
 use skein_proto::{
@@ -19,7 +20,7 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use super::{Answer, Api, aside, decode, forward_to_leader::Answerer, read, view, write::Checks};
-use crate::{clock, controllers::pools::LeaderPools, status::CallError};
+use crate::{controllers::pools::LeaderPools, status::CallError};
 
 /// How long a manually set size is kept by default.
 const DEFAULT_HOLD: Duration = Duration::from_secs(600);

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use skein_common::{Violations, instance::Instance, node::Node};
+use skein_master_consensus::store::Store;
 use skein_master_state::{ClusterState, Rejection, command::ObjectKind, state::Service};
 use skein_proto::v1::Consistency;
 
-use crate::{status::CallError, store::Store};
+use crate::status::CallError;
 
 /// Returns a state that is fresh enough for this consistency.
 pub fn state(store: &Store, consistency: i32) -> BoxFuture<'_, Result<Arc<ClusterState>, CallError>> {

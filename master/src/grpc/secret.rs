@@ -8,6 +8,7 @@ use skein_common::{
     config::ConfigSpec,
     service::STACK_LABEL,
 };
+use skein_master_consensus::clock;
 use skein_master_state::{
     ClusterState,
     access::{AccessCommand, AccessState, MAX_SECRET_BYTES, Secret},
@@ -20,7 +21,7 @@ use skein_security::{ClusterKey, sealing};
 use tonic::{Request, Response};
 
 use super::{Answer, Api, read};
-use crate::{clock, current_call, status::CallError};
+use crate::{current_call, status::CallError};
 
 #[tonic::async_trait]
 impl SecretService for Api {

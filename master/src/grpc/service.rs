@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skein_common::{Revision, ServiceId, service::ServiceSpec};
+use skein_master_consensus::{clock, store::Store};
 use skein_master_planner::spec_warnings::spec_warnings;
 use skein_master_state::{CommandKind, Outcome, Rejection, command::ObjectKind, state::Service};
 use skein_proto::v1::{self, service_service_server::ServiceService};
@@ -16,7 +17,7 @@ use super::{
     view,
     write::{MAX_TURNS, Write, Written},
 };
-use crate::{clock, outbox::Delivery, status::CallError, store::Store};
+use crate::{outbox::Delivery, status::CallError};
 
 #[tonic::async_trait]
 impl ServiceService for Api {

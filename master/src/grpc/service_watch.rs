@@ -11,6 +11,7 @@ use skein_common::{
     ServiceId,
     service::{Mode, ServiceSpec},
 };
+use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{
     ClusterState,
     state::{Change, Service},
@@ -21,7 +22,6 @@ use super::{
     view,
     watch::{Snapshot, Topic, change_type},
 };
-use crate::store::ChangeBatch;
 
 /// A watch of services: all, or the one with this id or name, and only those with all of these labels.
 pub struct ServiceTopic {

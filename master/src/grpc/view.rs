@@ -10,6 +10,7 @@ use skein_common::{
     node::Node,
     service::{Calendar, Mode},
 };
+use skein_master_consensus::store::{Member, Role};
 use skein_master_planner::orchestrator::{
     dry_run::Move,
     readiness::{self, DeploymentStatus},
@@ -22,8 +23,6 @@ use skein_proto::{
     convert::{duration_to_wire, timestamp_to_wire},
     v1,
 };
-
-use crate::store::{Member, Role};
 
 /// The etag of an object that was last changed at this revision.
 #[must_use]

@@ -14,6 +14,7 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use futures_util::FutureExt as _;
 use skein_common::Revision;
+use skein_master_consensus::store::{ChangeBatch, Compacted, Feed, FeedEnd, Leadership, Store, leaderless};
 use skein_master_state::ClusterState;
 use skein_proto::v1::ChangeType;
 use tokio::{
@@ -26,7 +27,6 @@ pub use self::message::WatchMessage;
 use crate::{
     outbox::{Delivery, NotQueued, Outbox, outbox},
     status::CallError,
-    store::{ChangeBatch, Compacted, Feed, FeedEnd, Leadership, Store, leaderless},
 };
 
 /// Messages that wait for a watcher; each contains at most the changes of one command.
@@ -236,11 +236,11 @@ mod tests {
     use std::iter;
 
     use futures_util::StreamExt as _;
+    use skein_master_consensus::raft::feed::FeedSource;
     use tonic::Code;
     use tonic_types::StatusExt as _;
 
     use super::*;
-    use crate::raft::feed::FeedSource;
 
     /// A topic without changes, which sends only its bookmarks.
     struct Quiet;

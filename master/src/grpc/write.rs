@@ -13,6 +13,7 @@ use serde::Serialize;
 use skein_common::{
     Revision, ServiceId, Violations, access::Caller, cluster::ClusterConfig, service::ServiceSpec,
 };
+use skein_master_consensus::{raft::fnv1a, store::Store};
 use skein_master_state::{
     ClusterState, Command, CommandKind, Outcome, Rejection, authorization,
     command::{Actor, RequestKey},
@@ -21,7 +22,7 @@ use skein_master_state::{
 use skein_proto::v1;
 
 use super::{etag, read, view::parse_etag};
-use crate::{current_call, raft::fnv1a, status::CallError, store::Store};
+use crate::{current_call, status::CallError};
 
 /// Largest spec of one service, encoded.
 pub const MAX_SPEC_BYTES: usize = 2 * 1024 * 1024;

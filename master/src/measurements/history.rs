@@ -11,6 +11,7 @@ use skein_common::{
     NodeId, Timestamp,
     usage::{HostUsage, InstanceUsage},
 };
+use skein_master_consensus::{clock::Beginning, meter::Meter, store::Store};
 use skein_master_metrics::{
     backfill::Backfill,
     catalogue::StoreFacts,
@@ -18,8 +19,6 @@ use skein_master_metrics::{
     series::{Sample, SeriesStore},
 };
 use tokio::sync::watch;
-
-use crate::{clock::Beginning, meter::Meter, store::Store};
 
 /// The longest range that a query may cover.
 pub const LONGEST_RANGE: Duration = Duration::from_hours(1);

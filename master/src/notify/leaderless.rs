@@ -12,6 +12,7 @@ use skein_common::{
     Timestamp,
     alert::{ALERT_NAME, Alert, AlertPhase, GroupKey, LabelSet, Receiver, ReceiverKind, SEVERITY},
 };
+use skein_master_consensus::{clock, store::Store};
 use skein_master_metrics::alerting::{
     ALERTMANAGER_REPEAT, NO_LEADER, Notice, NoticeAlert, is_silenced, receivers_of,
 };
@@ -20,7 +21,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::Notifier;
-use crate::{clock, store::Store};
 
 /// Delay before the first notification; an election takes only a second or two.
 const TOLD_AFTER: Duration = Duration::from_secs(60);

@@ -19,12 +19,12 @@ use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use skein_common::pool::{ExecProvider, PoolNode, PoolSpec};
+use skein_master_consensus::clock;
 use skein_master_planner::node_pools::{Call, Failures, Listing, Machine, MachineState};
 use skein_shell::settings::with_causes;
 use tokio::time::{Instant, sleep};
 
 use super::{MAX_MACHINES, Provider, ProviderContext, ProviderError, check_word, cut};
-use crate::clock;
 
 /// Maximum size of a program's output.
 const MAX_OUTPUT: u64 = 1 << 20;

@@ -15,6 +15,7 @@ use std::{
 
 use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
 use skein_common::access::{Caller, Digest, Role};
+use skein_master_consensus::store::Store;
 use skein_master_state::access::AccessState;
 use skein_proto::{Method, v1::Access};
 use skein_security::{Purpose, TokenText};
@@ -36,7 +37,6 @@ use crate::{
     listener::{Peer, PeerKind},
     security::Security,
     status::{AccessError, CallError},
-    store::Store,
 };
 
 const AUTHORIZATION: &str = "authorization";

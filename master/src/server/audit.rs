@@ -18,10 +18,11 @@ use std::{
 
 use serde::Serialize;
 use skein_common::{Timestamp, access::Caller};
+use skein_master_consensus::clock;
 use skein_proto::{Method, v1::Access};
 use tonic::{Code, codegen::http::HeaderMap};
 
-use crate::{clock, current_call::Call, listener::Peer, status::AccessError};
+use crate::{current_call::Call, listener::Peer, status::AccessError};
 
 const LOG: &str = "audit.jsonl";
 const STRANGERS: &str = "audit-strangers.jsonl";

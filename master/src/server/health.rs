@@ -6,11 +6,10 @@
 
 use std::time::Duration;
 
+use skein_master_consensus::store::{LEADER_PATIENCE, Leadership, leaderless};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic_health::{ServingStatus, server::HealthReporter};
-
-use crate::store::{LEADER_PATIENCE, Leadership, leaderless};
 
 /// Reports `services` until `stop`.
 pub async fn report(

@@ -1,7 +1,8 @@
 //! Where a master gets the cluster key from, and how it becomes a member of a running cluster.
 //!
 //! Invariant: a key that exists is never replaced. A new key is made only for a master without data.
-//! Deliberately not here: what the key protects (`security.rs`), the change of the membership itself (`store`).
+//! Deliberately not here: what the key protects (`security.rs`), the change of the membership itself
+//! (`master/consensus`).
 
 use std::{
     fs,
@@ -9,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use skein_master_consensus::store::MemberNode;
 use skein_proto::v1::{
     self, cluster_service_client::ClusterServiceClient, join_service_client::JoinServiceClient,
 };
@@ -23,7 +25,6 @@ use super::{MasterConfig, StartError};
 use crate::{
     grpc::forward_to_leader::hand_on,
     security::{KEY_FILE, KeyFiles, MASTERS_FILE, TLS_ONLY_FILE},
-    store::MemberNode,
 };
 
 const LOG_FOLDER: &str = "log";

@@ -11,6 +11,7 @@ use std::{
 use futures_util::FutureExt as _;
 use hyper::{Request, Response, body, server::conn::http2, service::Service};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use skein_master_consensus::store::{RaftServer, Store};
 use skein_master_state::access::AccessState;
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -31,7 +32,6 @@ use super::{
 use crate::{
     listener::{self, Incoming, Link, Peer, Port},
     security::Security,
-    store::{RaftServer, Store},
     write_coalescing::Gathered,
 };
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};
+use skein_master_consensus::store::{ChangeBatch, FeedEnd, Store};
 use skein_master_state::{
     ClusterState, assignment_sync::concerned, drain, endpoints::touched, state::Change,
 };
@@ -14,7 +15,6 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Dispatch;
-use crate::store::{ChangeBatch, FeedEnd, Store};
 
 /// The leader's dispatcher.
 #[derive(Debug)]

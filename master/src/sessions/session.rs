@@ -19,6 +19,7 @@ use skein_common::{
     node::Liveness,
     usage::{HostUsage, InstanceUsage},
 };
+use skein_master_consensus::clock;
 use skein_master_state::{
     ClusterState, Command, CommandKind,
     assignment_sync::SentAssignments,
@@ -38,7 +39,6 @@ use tonic::Streaming;
 
 use super::{Dispatch, SessionContext, masters, protocol, redirect, registry::Mailbox, succession};
 use crate::{
-    clock,
     join_tokens::JoinTokens,
     measurements::Measurements,
     outbox::{NotQueued, Outbox},

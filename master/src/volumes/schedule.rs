@@ -12,6 +12,7 @@ use std::{
 };
 
 use skein_common::{NodeId, ServiceId, instance::Slot};
+use skein_master_consensus::store::Store;
 use skein_master_planner::{node_loss::lost_replicas, volume_backups::due};
 use skein_master_state::{
     ClusterState,
@@ -20,7 +21,6 @@ use skein_master_state::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    store::Store,
     term_tasks::TermTasks,
     volumes::{LeaderVolumes, Replica, RestoreOrder, VolumeError},
 };

@@ -13,11 +13,10 @@ use skein_master::{
     backup::BackupPlan,
     backup::restore::{RestoreError, restore},
     config::Task,
-    raft::recover::recover,
     server::{Master, MasterConfig, MasterHandle, joining::KeySource},
-    store::FatalHandler,
 };
 use skein_master_backup::Backup;
+use skein_master_consensus::{raft::recover::recover, store::FatalHandler};
 use skein_master_planner::testing::replicated;
 use skein_proto::v1::{
     self, Consistency, backup_service_client::BackupServiceClient,

@@ -3,10 +3,8 @@
 use std::{net::SocketAddr, time::Duration};
 
 use skein_common::service::ServiceSpec;
-use skein_master::{
-    server::{Master, MasterConfig, MasterHandle},
-    store::Timing,
-};
+use skein_master::server::{Master, MasterConfig, MasterHandle};
+use skein_master_consensus::store::Timing;
 use skein_proto::v1::{
     self, autoscale_service_client::AutoscaleServiceClient, balance_service_client::BalanceServiceClient,
     cluster_service_client::ClusterServiceClient, event_service_client::EventServiceClient,

@@ -8,7 +8,7 @@ use skein_common::{
     node::Liveness,
     usage::HostUsage,
 };
-use skein_master::store::Timing;
+use skein_master_consensus::store::Timing;
 use skein_master_planner::testing::{replicated, spec};
 use skein_proto::v1::{
     self, alert_service_client::AlertServiceClient, session_request, session_response::Message,

@@ -2,13 +2,11 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use skein_master::{
-    server::{
-        Master, MasterConfig, MasterHandle,
-        joining::{Join, KeySource},
-    },
-    store::FatalHandler,
+use skein_master::server::{
+    Master, MasterConfig, MasterHandle,
+    joining::{Join, KeySource},
 };
+use skein_master_consensus::store::FatalHandler;
 use skein_master_planner::testing::{replicated, with_image};
 use skein_proto::v1::{
     self, Access, access_service_client::AccessServiceClient, agent_service_client::AgentServiceClient,

@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use skein_master::{
-    server::{Master, MasterConfig, MasterHandle, joining::KeySource},
-    store::{FatalHandler, MasterVersion},
-};
+use skein_master::server::{Master, MasterConfig, MasterHandle, joining::KeySource};
+use skein_master_consensus::store::{FatalHandler, MasterVersion};
 use skein_proto::v1::{
     self, access_service_client::AccessServiceClient, cluster_service_client::ClusterServiceClient,
     secret_service_client::SecretServiceClient,

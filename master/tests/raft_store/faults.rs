@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use skein_master::store::{ProposeError, ReadError, Timing};
+use skein_master_consensus::store::{ProposeError, ReadError, Timing};
+
 use tokio::time::timeout;
 
 use crate::{

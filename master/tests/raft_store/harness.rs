@@ -10,9 +10,9 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use skein_common::{NodeId, Resources, Revision, Timestamp, node::NodeDescription};
-use skein_master::{
+use skein_master::server::serve_raft;
+use skein_master_consensus::{
     raft::identity::Formation,
-    server::serve_raft,
     store::{FatalHandler, MemberNode, Role, Store, StoreOptions, Timing},
 };
 use skein_master_state::{

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use skein_common::Revision;
-use skein_master::{
+use skein_master_consensus::{
     raft::{
         Entry, Payload, Proposal, log_id,
         log_store::{LogOptions, LogStore},

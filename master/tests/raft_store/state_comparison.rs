@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use skein_common::Revision;
-use skein_master::{
-    controllers::state_comparison::StateComparer,
+use skein_master::controllers::state_comparison::StateComparer;
+use skein_master_consensus::{
     raft::snapshot::{self, SnapshotFolder},
     store::{Comparison, FeedEnd},
 };

@@ -1,6 +1,7 @@
 //! Calls of strangers and invalid messages are refused, and have no other effect.
 
-use skein_master::raft::network::peers::{CLOCK_KEY, FORMATION_KEY, MEMBER_KEY, TARGET_KEY};
+use skein_master_consensus::raft::network::peers::{CLOCK_KEY, FORMATION_KEY, MEMBER_KEY, TARGET_KEY};
+
 use skein_proto::v1::{self, raft_service_client::RaftServiceClient};
 use tonic::{Code, Request, Status, transport::Channel};
 

@@ -20,8 +20,8 @@ use skein_master::{
     backup::bucket::BucketSettings,
     backup::restore::{RestoreOptions, restore},
     server::{Master, MasterConfig, MasterHandle},
-    store::FatalHandler,
 };
+use skein_master_consensus::store::FatalHandler;
 use skein_master_planner::liveness::LivenessConfig;
 
 use super::{HEARTBEAT, NODE_DOWN_AFTER};

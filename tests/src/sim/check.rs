@@ -12,7 +12,7 @@ use skein_common::{
     node::{Availability, Liveness},
     service::{JobPhase, Mode, RestartCondition, ServiceSpec},
 };
-use skein_master::raft::digest::digest;
+use skein_master_consensus::raft::digest::digest;
 use skein_master_planner::orchestrator::{self, Planned, Scope};
 use skein_master_state::{
     Applied, ClusterState, Command, CommandKind,

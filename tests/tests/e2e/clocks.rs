@@ -2,7 +2,7 @@
 //!
 //! Invariant tested: wrong clocks stop no cluster and no container. Where a person has to correct a clock, the error names
 //! both times.
-//! Deliberately not here: how the masters find their common time (`master/src/clock.rs`).
+//! Deliberately not here: how the masters find their common time (`master/consensus/src/clock.rs`).
 
 use std::{
     fs,

@@ -19,6 +19,7 @@ const CRATES: &[&str] = &[
     "master",
     "master/autoscaler",
     "master/backup",
+    "master/consensus",
     "master/metrics",
     "master/planner",
     "master/state",

@@ -414,7 +414,7 @@ fn backups_name_volumes_as_the_file_does() {
         let body = format!("volumes: ['data:/d', 'logs:/l']\nx-skein: {{ backup: {backup} }}");
         format!("{}volumes: {{ data: , logs: {{ name: own }} }}\n", web(&body))
     };
-    let read = |backup: &str| stack(&text(backup)).services[0].spec.backup.clone().unwrap();
+    let read = |backup: &str| *stack(&text(backup)).services[0].spec.backup.clone().unwrap();
     let daily = BackupPolicy { cron: "@daily".to_owned(), ..BackupPolicy::default() };
     assert_eq!(read("'@daily'"), daily);
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();

@@ -3,7 +3,7 @@
 //! Invariant: a reader receives every batch after its start once and in order, or is told where to resume. Nothing is
 //! skipped silently. The ring buffer is bounded, so a slow reader costs nothing: it is disconnected. Readers share the
 //! batches and own only a position.
-//! Deliberately not here: filters and wire messages (`grpc/`).
+//! Deliberately not here: filters and wire messages (`master/src/grpc`).
 
 use std::{
     collections::VecDeque,

@@ -118,7 +118,7 @@ impl LogStore {
 }
 
 /// Locks the folder of a log until the file is dropped. Fails if a master uses it.
-pub(crate) fn lock(folder: &Path) -> Result<File, OpenLogError> {
+pub fn lock(folder: &Path) -> Result<File, OpenLogError> {
     let io_error = |source| OpenLogError::Io { folder: folder.to_owned(), source };
     let path: PathBuf = folder.join("LOCK");
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(io_error)?;

@@ -52,7 +52,7 @@ pub enum ReplaceError {
 }
 
 /// The only master of a new formation.
-pub(crate) struct LoneMaster<'a> {
+pub struct LoneMaster<'a> {
     pub identity: &'a Identity,
     pub me: &'a MemberNode,
     /// The highest known term and index of the old formation.
@@ -66,7 +66,7 @@ pub(crate) struct LoneMaster<'a> {
 impl LoneMaster<'_> {
     /// Replaces the content of `folder`, and returns where the old data is; `None` if there was none. `add` writes further
     /// files into the new folder.
-    pub(crate) async fn replace(
+    pub async fn replace(
         self,
         folder: &Path,
         purpose: &str,
@@ -127,7 +127,7 @@ impl LoneMaster<'_> {
 }
 
 /// Tells how the other masters are added again.
-pub(crate) fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
+pub fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
     if !others.is_empty() {
         writeln!(f, "next, for each other master: start it with an empty data folder and without")?;
         writeln!(
@@ -147,7 +147,7 @@ pub(crate) fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> f
 }
 
 /// Errors are returned to the caller, too, which is enough here.
-pub(crate) fn returned() -> FatalHandler {
+pub fn returned() -> FatalHandler {
     FatalHandler::new(|_| {})
 }
 

@@ -119,7 +119,7 @@ pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>
 
 /// Copies everything that the new folder does not have, such as the cluster key, the audit log and folders of the user.
 /// Returns the first error after it has copied what it can.
-pub(crate) fn copy_other_files(from: &Path, to: &Path) -> io::Result<()> {
+pub fn copy_other_files(from: &Path, to: &Path) -> io::Result<()> {
     let mut outcome = Ok(());
     for entry in fs::read_dir(from)? {
         let entry = entry?;

@@ -3,7 +3,7 @@
 //! Invariant: a master reports itself as the leader only while a quorum has answered within the lease, and another
 //! master only while it hears from it. Callers therefore do not wait for a leader that is cut off. Leadership is not a
 //! lock; only the log decides.
-//! Deliberately not here: what a leader does with it (`leadership` of the crate, `controllers/`).
+//! Deliberately not here: what a leader does with it (`master/src/leadership.rs`).
 
 use std::{
     sync::{Arc, Mutex, PoisonError},

@@ -25,7 +25,7 @@ use crate::raft::{
 };
 
 /// How long to wait for a leader, which is usually the length of an election.
-pub(crate) const LEADER_PATIENCE: Duration = Duration::from_millis(1500);
+pub const LEADER_PATIENCE: Duration = Duration::from_millis(1500);
 /// How long an accepted command may take before its outcome counts as unknown.
 const OUTCOME_PATIENCE: Duration = Duration::from_secs(10);
 /// First delay between two attempts if nothing else triggers a retry. It doubles each time, because thousands of

@@ -2,7 +2,8 @@
 //!
 //! Invariant: only states right after the same log entry are compared, and only those of masters of the same version. A
 //! master whose state is replaced keeps its log and its vote, because what it has stored and acknowledged is right.
-//! Deliberately not here: how often the states are compared, and which are replaced (`controllers/state_comparison.rs`).
+//! Deliberately not here: how often the states are compared, and which are replaced
+//! (`master/src/controllers/state_comparison.rs`).
 
 use std::{
     collections::BTreeSet,

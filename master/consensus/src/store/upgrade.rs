@@ -4,7 +4,7 @@
 //! Invariant: whichever master is asked, it proposes no command above the cluster's level. Every member, learners
 //! included, supports that level.
 //! Deliberately not here: which command needs which level (`skein-master-state`), and when the level rises
-//! (`controllers/upgrade.rs`).
+//! (`master/src/controllers/upgrade.rs`).
 
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ impl Store {
     }
 
     /// Leaves out what some master does not know, or refuses the command if it makes no sense without.
-    pub(crate) async fn fit_to_all(&self, command: Command) -> Result<Command, ProposeError> {
+    pub async fn fit_to_all(&self, command: Command) -> Result<Command, ProposeError> {
         let level = self.snapshot().level();
         if level >= Level::NEWEST || self.allows(&command) {
             return Ok(command);

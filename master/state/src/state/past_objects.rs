@@ -1,7 +1,7 @@
 //! Restores objects as one command left them.
 //!
 //! Invariant: the resulting state is only for display, because its indexes are not updated.
-//! Deliberately not here: storing the changes (`raft/feed.rs` in the `master` crate).
+//! Deliberately not here: storing the changes (`master/consensus/src/raft/feed.rs`).
 
 use std::sync::Arc;
 
