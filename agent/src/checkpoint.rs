@@ -39,13 +39,13 @@ pub enum Loaded {
 /// # Errors
 /// A value cannot be written as MessagePack. This does not happen with these values.
 pub fn encode(checkpoint: &Checkpoint) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    Ok(FORMAT.encode(&rmp_serde::to_vec_named(checkpoint)?))
+    Ok(FORMAT.encode(&checkpoint.to_bytes()?))
 }
 
 /// # Errors
 /// [`InvalidCheckpoint`] says what is wrong with the bytes.
 pub fn decode(bytes: &[u8]) -> Result<Checkpoint, InvalidCheckpoint> {
-    Ok(rmp_serde::from_slice(FORMAT.decode(bytes)?)?)
+    Ok(Checkpoint::from_bytes(FORMAT.decode(bytes)?)?)
 }
 
 /// # Errors

@@ -583,14 +583,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/Login",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "Login"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The certificate of the cluster's authority, with which other programs know the masters.
         pub async fn get_authority(
@@ -608,14 +608,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/GetAuthority",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "GetAuthority"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// How far the cluster is secured, as the asked master sees it.
         pub async fn get_security(
@@ -633,14 +633,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/GetSecurity",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "GetSecurity"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Ends connections in plain text for good. FAILED_PRECONDITION while nodes have no key of their own.
         pub async fn require_tls(
@@ -658,14 +658,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/RequireTls",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "RequireTls"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Who the caller is, and what it may do.
         pub async fn get_caller(
@@ -683,14 +683,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/GetCaller",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "GetCaller"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a user, or replaces its role. Its tokens stay.
         pub async fn set_user(
@@ -708,14 +708,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/SetUser",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "SetUser"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Users in order of name.
         pub async fn list_users(
@@ -733,14 +733,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/ListUsers",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "ListUsers"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes a user with all its tokens. Its open calls end.
         pub async fn delete_user(
@@ -758,14 +758,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/DeleteUser",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "DeleteUser"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a token for a login, for a program, or for machines that join. The answer is the only place where it can be
         /// read: masters store its digest.
@@ -784,14 +784,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/CreateToken",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "CreateToken"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Tokens that have not expired, oldest first.
         pub async fn list_tokens(
@@ -809,14 +809,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/ListTokens",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "ListTokens"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Ends a token at once. Open calls that it began end, too.
         pub async fn revoke_token(
@@ -834,14 +834,14 @@ pub mod access_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AccessService/RevokeToken",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AccessService", "RevokeToken"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -1051,7 +1051,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LoginSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1061,7 +1061,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1096,7 +1096,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetAuthoritySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1106,7 +1106,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1141,7 +1141,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSecuritySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1151,7 +1151,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1186,7 +1186,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RequireTlsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1196,7 +1196,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1231,7 +1231,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetCallerSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1241,7 +1241,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1276,7 +1276,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetUserSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1286,7 +1286,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1321,7 +1321,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListUsersSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1331,7 +1331,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1366,7 +1366,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteUserSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1376,7 +1376,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1411,7 +1411,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateTokenSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1421,7 +1421,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1456,7 +1456,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTokensSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1466,7 +1466,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1501,7 +1501,7 @@ pub mod access_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeTokenSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1511,7 +1511,7 @@ pub mod access_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1654,14 +1654,14 @@ pub mod join_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.JoinService/JoinNode",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.JoinService", "JoinNode"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Replaces the key of the node that calls. The old key stops working when the new one is used for the first time. Of all
         /// calls only this one accepts a key that has expired.
@@ -1680,14 +1680,14 @@ pub mod join_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.JoinService/RenewNodeKey",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.JoinService", "RenewNodeKey"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Gives a new master the cluster key, and the addresses of the others.
         pub async fn join_master(
@@ -1705,14 +1705,14 @@ pub mod join_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.JoinService/JoinMaster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.JoinService", "JoinMaster"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -1863,7 +1863,7 @@ pub mod join_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinNodeSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1873,7 +1873,7 @@ pub mod join_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1908,7 +1908,7 @@ pub mod join_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewNodeKeySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1918,7 +1918,7 @@ pub mod join_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1953,7 +1953,7 @@ pub mod join_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinMasterSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1963,7 +1963,7 @@ pub mod join_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2106,14 +2106,14 @@ pub mod secret_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.SecretService/SetSecret",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.SecretService", "SetSecret"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Secrets in order of name, without their content, which no call returns.
         pub async fn list_secrets(
@@ -2131,14 +2131,14 @@ pub mod secret_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.SecretService/ListSecrets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.SecretService", "ListSecrets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// FAILED_PRECONDITION while a service uses it.
         pub async fn delete_secret(
@@ -2156,14 +2156,14 @@ pub mod secret_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.SecretService/DeleteSecret",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.SecretService", "DeleteSecret"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -2313,7 +2313,7 @@ pub mod secret_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetSecretSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2323,7 +2323,7 @@ pub mod secret_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2358,7 +2358,7 @@ pub mod secret_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSecretsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2368,7 +2368,7 @@ pub mod secret_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2403,7 +2403,7 @@ pub mod secret_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteSecretSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2413,7 +2413,7 @@ pub mod secret_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3295,14 +3295,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/GetStatus",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterService", "GetStatus"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds a master that was started without --initial-masters: first as learner, then, when it has caught up, as
         /// voter. Answers when it votes.
@@ -3321,14 +3321,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/AddMaster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterService", "AddMaster"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes a master from the members. FAILED_PRECONDITION for the last voter.
         pub async fn remove_master(
@@ -3346,14 +3346,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/RemoveMaster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterService", "RemoveMaster"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Hands leadership to another voter.
         pub async fn transfer_leadership(
@@ -3371,7 +3371,7 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/TransferLeadership",
             );
@@ -3380,7 +3380,7 @@ pub mod cluster_service_client {
                 .insert(
                     GrpcMethod::new("skein.v1.ClusterService", "TransferLeadership"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Settings of the whole cluster: what was set, and what holds.
         pub async fn get_cluster_config(
@@ -3398,14 +3398,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/GetClusterConfig",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterService", "GetClusterConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Replaces what is set; everything absent follows the defaults again.
         pub async fn update_cluster_config(
@@ -3423,7 +3423,7 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/UpdateClusterConfig",
             );
@@ -3432,7 +3432,7 @@ pub mod cluster_service_client {
                 .insert(
                     GrpcMethod::new("skein.v1.ClusterService", "UpdateClusterConfig"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Moves instances to where they do better, a few at a time, until no move is worth it. Answers at once with the moves
         /// as they are foreseen; what happens meanwhile changes them. FAILED_PRECONDITION when a rebalancing with another aim
@@ -3452,14 +3452,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/Rebalance",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterService", "Rebalance"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Begins no further move.
         pub async fn stop_rebalance(
@@ -3477,14 +3477,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterService/StopRebalance",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterService", "StopRebalance"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -3676,7 +3676,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetStatusSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3686,7 +3686,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3721,7 +3721,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddMasterSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3731,7 +3731,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3766,7 +3766,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveMasterSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3776,7 +3776,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3812,7 +3812,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeadershipSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3822,7 +3822,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3858,7 +3858,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetClusterConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3868,7 +3868,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3907,7 +3907,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpdateClusterConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3917,7 +3917,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3952,7 +3952,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RebalanceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3962,7 +3962,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3997,7 +3997,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StopRebalanceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4007,7 +4007,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4779,14 +4779,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.NodeService/GetNode",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.NodeService", "GetNode"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Nodes in order of id.
         pub async fn list_nodes(
@@ -4804,14 +4804,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.NodeService/ListNodes",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.NodeService", "ListNodes"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sets availability (activate, pause, drain) and labels.
         pub async fn update_node(
@@ -4829,14 +4829,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.NodeService/UpdateNode",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.NodeService", "UpdateNode"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Forgets a node. FAILED_PRECONDITION while it is up or runs something, unless force.
         pub async fn delete_node(
@@ -4854,14 +4854,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.NodeService/DeleteNode",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.NodeService", "DeleteNode"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Nodes as they change; the protocol is in api.proto.
         pub async fn watch_nodes(
@@ -5051,7 +5051,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetNodeSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5061,7 +5061,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5096,7 +5096,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListNodesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5106,7 +5106,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5141,7 +5141,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpdateNodeSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5151,7 +5151,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5186,7 +5186,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteNodeSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5196,7 +5196,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6135,14 +6135,14 @@ pub mod autoscale_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AutoscaleService/Evaluate",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AutoscaleService", "Evaluate"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Where services with a policy stand, as their leader measures them. NOT_FOUND when the service that is named does not
         /// exist, FAILED_PRECONDITION when it has no policy.
@@ -6161,14 +6161,14 @@ pub mod autoscale_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AutoscaleService/Status",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AutoscaleService", "Status"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Decisions that changed the number of a service, or lost or found a metric. Any master answers.
         pub async fn list_decisions(
@@ -6186,14 +6186,14 @@ pub mod autoscale_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AutoscaleService/ListDecisions",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AutoscaleService", "ListDecisions"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The present decision about a service in sentences, or the last that changed something.
         pub async fn explain(
@@ -6211,14 +6211,14 @@ pub mod autoscale_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AutoscaleService/Explain",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AutoscaleService", "Explain"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -6377,7 +6377,7 @@ pub mod autoscale_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EvaluateSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6387,7 +6387,7 @@ pub mod autoscale_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6422,7 +6422,7 @@ pub mod autoscale_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6432,7 +6432,7 @@ pub mod autoscale_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6468,7 +6468,7 @@ pub mod autoscale_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListDecisionsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6478,7 +6478,7 @@ pub mod autoscale_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6513,7 +6513,7 @@ pub mod autoscale_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExplainSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6523,7 +6523,7 @@ pub mod autoscale_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -8875,14 +8875,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/CreateService",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "CreateService"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// One service by id or name. NOT_FOUND when there is none.
         pub async fn get_service(
@@ -8900,14 +8900,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/GetService",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "GetService"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Services in order of id.
         pub async fn list_services(
@@ -8925,14 +8925,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/ListServices",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "ListServices"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Replaces the spec of an existing service, or with update_mask some of its fields; its name and mode kind cannot
         /// change. An equal spec changes nothing.
@@ -8951,14 +8951,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/UpdateService",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "UpdateService"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates the service named in the spec, or updates it when it exists.
         pub async fn apply_service(
@@ -8976,14 +8976,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/ApplyService",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "ApplyService"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// What applying these specs, and removing those services, would do to instances everywhere: the real planner and
         /// scheduler on a copy of the state. Changes nothing.
@@ -9002,14 +9002,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/PlanServices",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "PlanServices"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sets the number of replicas. FAILED_PRECONDITION for a global service.
         pub async fn scale_service(
@@ -9027,14 +9027,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/ScaleService",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "ScaleService"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Stops all instances gracefully, then forgets the service. Answers at once; watch or get to see it gone.
         pub async fn delete_service(
@@ -9052,14 +9052,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/DeleteService",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "DeleteService"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// A user's word on the rollout of the service: pause, resume, promote, go back. FAILED_PRECONDITION when there is
         /// no rollout under way, or nothing to go back to.
@@ -9078,14 +9078,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/ControlRollout",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "ControlRollout"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The specs that can be gone back to, newest first, and the present one before them.
         pub async fn list_service_generations(
@@ -9103,7 +9103,7 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/ListServiceGenerations",
             );
@@ -9112,7 +9112,7 @@ pub mod service_service_client {
                 .insert(
                     GrpcMethod::new("skein.v1.ServiceService", "ListServiceGenerations"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Runs a job now, whatever its schedule and concurrency policy say; a job without a schedule is run anew.
         /// FAILED_PRECONDITION when that one still runs, or the service is no job.
@@ -9128,14 +9128,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/RunJob",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "RunJob"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Suspends or resumes the schedule of a job. Runs under way go on; times that pass meanwhile are not made up for.
         pub async fn control_schedule(
@@ -9153,14 +9153,14 @@ pub mod service_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ServiceService/ControlSchedule",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ServiceService", "ControlSchedule"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Services as they change; the protocol is in api.proto.
         pub async fn watch_services(
@@ -9421,7 +9421,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateServiceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9431,7 +9431,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9466,7 +9466,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetServiceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9476,7 +9476,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9511,7 +9511,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListServicesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9521,7 +9521,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9556,7 +9556,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpdateServiceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9566,7 +9566,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9601,7 +9601,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ApplyServiceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9611,7 +9611,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9646,7 +9646,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PlanServicesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9656,7 +9656,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9691,7 +9691,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScaleServiceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9701,7 +9701,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9736,7 +9736,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteServiceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9746,7 +9746,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9782,7 +9782,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ControlRolloutSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9792,7 +9792,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9831,7 +9831,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListServiceGenerationsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9841,7 +9841,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9876,7 +9876,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RunJobSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9886,7 +9886,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9922,7 +9922,7 @@ pub mod service_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ControlScheduleSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9932,7 +9932,7 @@ pub mod service_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -10975,14 +10975,14 @@ pub mod instance_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.InstanceService/GetInstance",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.InstanceService", "GetInstance"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Instances in order of id.
         pub async fn list_instances(
@@ -11000,14 +11000,14 @@ pub mod instance_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.InstanceService/ListInstances",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.InstanceService", "ListInstances"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Instances as they change; the protocol is in api.proto.
         pub async fn watch_instances(
@@ -11051,7 +11051,7 @@ pub mod instance_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.InstanceService/ListInstanceEvents",
             );
@@ -11060,7 +11060,7 @@ pub mod instance_service_client {
                 .insert(
                     GrpcMethod::new("skein.v1.InstanceService", "ListInstanceEvents"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// How the scheduler sees the nodes for an instance: filters with the nodes each removed, scores term by term.
         pub async fn explain(
@@ -11078,14 +11078,14 @@ pub mod instance_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.InstanceService/Explain",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.InstanceService", "Explain"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Output of one instance or of all instances of a service, from the nodes they run on.
         /// Lines of one instance keep their order; between instances there is none.
@@ -11340,7 +11340,7 @@ pub mod instance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetInstanceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11350,7 +11350,7 @@ pub mod instance_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -11386,7 +11386,7 @@ pub mod instance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListInstancesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11396,7 +11396,7 @@ pub mod instance_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -11482,7 +11482,7 @@ pub mod instance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListInstanceEventsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11492,7 +11492,7 @@ pub mod instance_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -11527,7 +11527,7 @@ pub mod instance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExplainSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11537,7 +11537,7 @@ pub mod instance_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -12053,14 +12053,14 @@ pub mod balance_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.BalanceService/GetBalance",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.BalanceService", "GetBalance"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -12192,7 +12192,7 @@ pub mod balance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetBalanceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -12202,7 +12202,7 @@ pub mod balance_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -12530,14 +12530,14 @@ pub mod usage_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.UsageService/ListNodeUsage",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.UsageService", "ListNodeUsage"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The newest sample of every running instance that has one.
         pub async fn list_instance_usage(
@@ -12555,14 +12555,14 @@ pub mod usage_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.UsageService/ListInstanceUsage",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.UsageService", "ListInstanceUsage"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// What each service uses and is asked for, over all its instances and all balancers.
         pub async fn list_service_usage(
@@ -12580,14 +12580,14 @@ pub mod usage_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.UsageService/ListServiceUsage",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.UsageService", "ListServiceUsage"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -12737,7 +12737,7 @@ pub mod usage_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListNodeUsageSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -12747,7 +12747,7 @@ pub mod usage_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -12783,7 +12783,7 @@ pub mod usage_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListInstanceUsageSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -12793,7 +12793,7 @@ pub mod usage_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -12829,7 +12829,7 @@ pub mod usage_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListServiceUsageSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -12839,7 +12839,7 @@ pub mod usage_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -13553,14 +13553,14 @@ pub mod agent_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AgentService/FetchConfig",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AgentService", "FetchConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// A command in one instance, asked for by StartExec on the session; opened on a connection of its own to the master
         /// that asked. The agent sends stream_id first; the master answers with what the caller sends, `start` first. Either
@@ -13897,7 +13897,7 @@ pub mod agent_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -13907,7 +13907,7 @@ pub mod agent_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -14625,14 +14625,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/ListAlerts",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "ListAlerts"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// All rules in force, those of the default pack included, and what is wrong with them. Answered by the leader.
         pub async fn list_rules(
@@ -14650,14 +14650,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/ListRules",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "ListRules"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Rules, routes, receivers and inhibition as they were set.
         pub async fn get_alert_config(
@@ -14675,14 +14675,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/GetAlertConfig",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "GetAlertConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Replaces them as a whole. INVALID_ARGUMENT names every field that is wrong; an expression with line and column.
         pub async fn set_alert_config(
@@ -14700,14 +14700,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/SetAlertConfig",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "SetAlertConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Nobody is told of alerts that match, for a while. They go on being evaluated and listed.
         pub async fn create_silence(
@@ -14725,14 +14725,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/CreateSilence",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "CreateSilence"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Silences, those that are over included for some days.
         pub async fn list_silences(
@@ -14750,14 +14750,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/ListSilences",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "ListSilences"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Ends a silence now. NOT_FOUND when there is none.
         pub async fn expire_silence(
@@ -14775,14 +14775,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/ExpireSilence",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "ExpireSilence"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Tells a receiver of a made-up alert, now and once, and answers how that went. Answered by the leader.
         pub async fn test_receiver(
@@ -14800,14 +14800,14 @@ pub mod alert_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.AlertService/TestReceiver",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.AlertService", "TestReceiver"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -14996,7 +14996,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListAlertsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15006,7 +15006,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15041,7 +15041,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListRulesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15051,7 +15051,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15086,7 +15086,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetAlertConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15096,7 +15096,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15131,7 +15131,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetAlertConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15141,7 +15141,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15176,7 +15176,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateSilenceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15186,7 +15186,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15221,7 +15221,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSilencesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15231,7 +15231,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15266,7 +15266,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExpireSilenceSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15276,7 +15276,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15311,7 +15311,7 @@ pub mod alert_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TestReceiverSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15321,7 +15321,7 @@ pub mod alert_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -15661,14 +15661,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.BackupService/GetBackupKey",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.BackupService", "GetBackupKey"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The backups in the folder or bucket of the leader, or with CONSISTENCY_STALE in that of the asked master; newest first.
         pub async fn list_backups(
@@ -15686,14 +15686,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.BackupService/ListBackups",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.BackupService", "ListBackups"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Compares what runs on the nodes with the restored state, and says what FinishRecovery would do.
         pub async fn get_recovery(
@@ -15711,14 +15711,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.BackupService/GetRecovery",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.BackupService", "GetRecovery"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adopts what runs, and ends the recovery. Changes nothing when none is open. FAILED_PRECONDITION if a container would be
         /// lost, unless discard is set. UNAVAILABLE while nodes that are up have not connected to a new leader.
@@ -15737,14 +15737,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.BackupService/FinishRecovery",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.BackupService", "FinishRecovery"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -15962,7 +15962,7 @@ pub mod backup_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetBackupKeySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -15972,7 +15972,7 @@ pub mod backup_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16007,7 +16007,7 @@ pub mod backup_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListBackupsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -16017,7 +16017,7 @@ pub mod backup_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16052,7 +16052,7 @@ pub mod backup_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetRecoverySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -16062,7 +16062,7 @@ pub mod backup_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16097,7 +16097,7 @@ pub mod backup_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FinishRecoverySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -16107,7 +16107,7 @@ pub mod backup_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16306,7 +16306,7 @@ pub mod cluster_key_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterKeyService/ReplaceClusterKey",
             );
@@ -16315,7 +16315,7 @@ pub mod cluster_key_service_client {
                 .insert(
                     GrpcMethod::new("skein.v1.ClusterKeyService", "ReplaceClusterKey"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Gives a master the key that may replace the present one. Answered when the key is on its disk.
         pub async fn store_cluster_key(
@@ -16333,7 +16333,7 @@ pub mod cluster_key_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterKeyService/StoreClusterKey",
             );
@@ -16342,7 +16342,7 @@ pub mod cluster_key_service_client {
                 .insert(
                     GrpcMethod::new("skein.v1.ClusterKeyService", "StoreClusterKey"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Locks the key files of all masters with a new unlock key. Masters that start from now on wait for UnlockMaster.
         pub async fn lock_masters(
@@ -16360,14 +16360,14 @@ pub mod cluster_key_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterKeyService/LockMasters",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterKeyService", "LockMasters"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Starts a locked master, which answers no other call, and this one only on its own socket. FAILED_PRECONDITION on a
         /// master that runs.
@@ -16386,14 +16386,14 @@ pub mod cluster_key_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ClusterKeyService/UnlockMaster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ClusterKeyService", "UnlockMaster"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -16556,7 +16556,7 @@ pub mod cluster_key_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReplaceClusterKeySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -16566,7 +16566,7 @@ pub mod cluster_key_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16602,7 +16602,7 @@ pub mod cluster_key_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StoreClusterKeySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -16612,7 +16612,7 @@ pub mod cluster_key_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16648,7 +16648,7 @@ pub mod cluster_key_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LockMastersSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -16658,7 +16658,7 @@ pub mod cluster_key_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16694,7 +16694,7 @@ pub mod cluster_key_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockMasterSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -16704,7 +16704,7 @@ pub mod cluster_key_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -16953,14 +16953,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ConfigService/CreateConfig",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ConfigService", "CreateConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// One config by id or name, with its content. NOT_FOUND when there is none.
         pub async fn get_config(
@@ -16978,14 +16978,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ConfigService/GetConfig",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ConfigService", "GetConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Configs in order of id, without their contents.
         pub async fn list_configs(
@@ -17003,14 +17003,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ConfigService/ListConfigs",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ConfigService", "ListConfigs"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// FAILED_PRECONDITION while a service names it, now or in a generation that is kept to go back to; the users are
         /// named.
@@ -17029,14 +17029,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.ConfigService/DeleteConfig",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.ConfigService", "DeleteConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -17195,7 +17195,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -17205,7 +17205,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -17240,7 +17240,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -17250,7 +17250,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -17285,7 +17285,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListConfigsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -17295,7 +17295,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -17330,7 +17330,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteConfigSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -17340,7 +17340,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -17626,14 +17626,14 @@ pub mod event_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.EventService/ListEvents",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.EventService", "ListEvents"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Events as they happen; the protocol is in api.proto. Without after_revision it begins with `synced`.
         pub async fn watch_events(
@@ -17805,7 +17805,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListEventsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -17815,7 +17815,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -18022,14 +18022,14 @@ pub mod metric_source_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.MetricSource/GetMetric",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.MetricSource", "GetMetric"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -18163,7 +18163,7 @@ pub mod metric_source_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetMetricSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -18173,7 +18173,7 @@ pub mod metric_source_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -18382,14 +18382,14 @@ pub mod metrics_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.MetricsService/QueryMetrics",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.MetricsService", "QueryMetrics"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Every name that can be asked for.
         pub async fn list_metrics(
@@ -18407,14 +18407,14 @@ pub mod metrics_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.MetricsService/ListMetrics",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.MetricsService", "ListMetrics"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -18556,7 +18556,7 @@ pub mod metrics_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = QueryMetricsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -18566,7 +18566,7 @@ pub mod metrics_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -18601,7 +18601,7 @@ pub mod metrics_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListMetricsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -18611,7 +18611,7 @@ pub mod metrics_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -19194,14 +19194,14 @@ pub mod pool_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.PoolService/ApplyPool",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.PoolService", "ApplyPool"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// One pool by id or name, with its nodes. NOT_FOUND when there is none.
         pub async fn get_pool(
@@ -19219,14 +19219,14 @@ pub mod pool_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.PoolService/GetPool",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.PoolService", "GetPool"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Pools in order of id.
         pub async fn list_pools(
@@ -19244,14 +19244,14 @@ pub mod pool_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.PoolService/ListPools",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.PoolService", "ListPools"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Forgets a pool. FAILED_PRECONDITION while it has nodes, unless force: they stay as they are then.
         pub async fn delete_pool(
@@ -19269,14 +19269,14 @@ pub mod pool_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.PoolService/DeletePool",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.PoolService", "DeletePool"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Holds a pool at a number of nodes for a time: it neither grows nor shrinks by itself meanwhile.
         pub async fn scale_pool(
@@ -19294,14 +19294,14 @@ pub mod pool_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.PoolService/ScalePool",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.PoolService", "ScalePool"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// What was done, the newest first.
         pub async fn list_pool_history(
@@ -19319,14 +19319,14 @@ pub mod pool_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.PoolService/ListPoolHistory",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.PoolService", "ListPoolHistory"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// What would be asked for and taken away now, perhaps with other pools or more replicas; nothing is done.
         pub async fn simulate_pools(
@@ -19344,14 +19344,14 @@ pub mod pool_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.PoolService/SimulatePools",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.PoolService", "SimulatePools"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -19529,7 +19529,7 @@ pub mod pool_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ApplyPoolSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -19539,7 +19539,7 @@ pub mod pool_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -19574,7 +19574,7 @@ pub mod pool_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetPoolSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -19584,7 +19584,7 @@ pub mod pool_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -19619,7 +19619,7 @@ pub mod pool_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListPoolsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -19629,7 +19629,7 @@ pub mod pool_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -19664,7 +19664,7 @@ pub mod pool_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeletePoolSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -19674,7 +19674,7 @@ pub mod pool_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -19709,7 +19709,7 @@ pub mod pool_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScalePoolSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -19719,7 +19719,7 @@ pub mod pool_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -19754,7 +19754,7 @@ pub mod pool_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListPoolHistorySvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -19764,7 +19764,7 @@ pub mod pool_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -19799,7 +19799,7 @@ pub mod pool_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SimulatePoolsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -19809,7 +19809,7 @@ pub mod pool_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -20170,13 +20170,13 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.RaftService/Vote",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("skein.v1.RaftService", "Vote"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Asks whether a vote would be granted; changes nothing.
         pub async fn pre_vote(
@@ -20194,14 +20194,14 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.RaftService/PreVote",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.RaftService", "PreVote"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sends a snapshot: one `begin`, then the file in `chunk`s. Answered when it is durable and installed.
         /// DATA_LOSS when what arrived fails its checksums; the member keeps what it had.
@@ -20247,14 +20247,14 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.RaftService/GetStateDigest",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.RaftService", "GetStateDigest"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The leader tells a member that it is giving its leadership to another.
         pub async fn transfer_leader(
@@ -20272,14 +20272,14 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.RaftService/TransferLeader",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.RaftService", "TransferLeader"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Forwards a command to the leader, one hop: a master that does not lead answers `not_proposed`.
         pub async fn propose(
@@ -20297,14 +20297,14 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.RaftService/Propose",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.RaftService", "Propose"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Asks the leader for the index up to which a follower must have applied the log to answer a linearizable read.
         pub async fn read_index(
@@ -20322,14 +20322,14 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.RaftService/ReadIndex",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.RaftService", "ReadIndex"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Forwards a change of the members to the leader. Answered when it is committed.
         pub async fn change_members(
@@ -20347,14 +20347,14 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.RaftService/ChangeMembers",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.RaftService", "ChangeMembers"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -20604,7 +20604,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VoteSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -20614,7 +20614,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -20649,7 +20649,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreVoteSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -20659,7 +20659,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -20742,7 +20742,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetStateDigestSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -20752,7 +20752,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -20787,7 +20787,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeaderSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -20797,7 +20797,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -20832,7 +20832,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProposeSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -20842,7 +20842,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -20877,7 +20877,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReadIndexSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -20887,7 +20887,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -20922,7 +20922,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeMembersSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -20932,7 +20932,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -21275,14 +21275,14 @@ pub mod volume_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.VolumeService/ListVolumes",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "ListVolumes"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes a volume with its content. FAILED_PRECONDITION while a container uses it, or a replica has its data there.
         pub async fn remove_volume(
@@ -21300,14 +21300,14 @@ pub mod volume_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.VolumeService/RemoveVolume",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "RemoveVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a volume with the content of another one, on its node or on another one. The content goes through the
         /// repository of the backups. ALREADY_EXISTS if the node has a volume of this name. The copy goes on when the caller ends
@@ -21378,14 +21378,14 @@ pub mod volume_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.VolumeService/ListVolumeBackups",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "ListVolumeBackups"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Stops a replica, writes a backup into its volumes and lets it run again, on the node that has them. It goes on when
         /// the caller ends the call, and under the next leader. If it fails, the replica stays stopped until it is restored again,
@@ -21432,14 +21432,14 @@ pub mod volume_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::unary::Unchanged::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/skein.v1.VolumeService/ReleaseVolumes",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "ReleaseVolumes"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -21647,7 +21647,7 @@ pub mod volume_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListVolumesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -21657,7 +21657,7 @@ pub mod volume_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -21692,7 +21692,7 @@ pub mod volume_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveVolumeSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -21702,7 +21702,7 @@ pub mod volume_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -21832,7 +21832,7 @@ pub mod volume_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListVolumeBackupsSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -21842,7 +21842,7 @@ pub mod volume_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -21925,7 +21925,7 @@ pub mod volume_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReleaseVolumesSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::unary::Unchanged::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -21935,7 +21935,7 @@ pub mod volume_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

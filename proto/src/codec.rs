@@ -1,4 +1,4 @@
-//! The protobuf codec of all generated clients and servers: that of tonic, with smaller buffers.
+//! The protobuf codec of streams: that of tonic, with smaller buffers.
 
 use std::marker::PhantomData;
 
@@ -10,6 +10,10 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 const FIRST_BYTES: usize = 1024;
 /// Messages of a stream that are ready together are sent together, up to this size. It is tonic's default.
 const GATHERED_BYTES: usize = 32 * 1024;
+
+pub fn buffers() -> BufferSettings {
+    BufferSettings::new(FIRST_BYTES, GATHERED_BYTES)
+}
 
 pub struct SmallBuffers<Sent, Received>(PhantomData<(Sent, Received)>);
 
@@ -26,10 +30,10 @@ impl<Sent: Message + 'static, Received: Message + Default + 'static> Codec for S
     type Decoder = ProstDecoder<Received>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::new(FIRST_BYTES, GATHERED_BYTES))
+        ProstEncoder::new(buffers())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(BufferSettings::new(FIRST_BYTES, GATHERED_BYTES))
+        ProstDecoder::new(buffers())
     }
 }

@@ -7,6 +7,7 @@
 mod codec;
 pub mod convert;
 mod protocols;
+mod unary;
 
 /// Generated from `proto/skein/v1`.
 #[allow(clippy::all, clippy::pedantic, clippy::large_futures)]

@@ -34,6 +34,21 @@ pub struct Checkpoint {
     pub records: BTreeMap<InstanceId, Record>,
 }
 
+/// The stored form is MessagePack with named fields. Its code is large, and is compiled only here.
+impl Checkpoint {
+    /// # Errors
+    /// Never for the values of this version.
+    pub fn to_bytes(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+        rmp_serde::to_vec_named(self)
+    }
+
+    /// # Errors
+    /// When the bytes are no checkpoint that this version can read.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        rmp_serde::from_slice(bytes)
+    }
+}
+
 /// Everything that an agent's decisions are based on.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeState {

@@ -258,7 +258,12 @@ fn follow_leadership(
 impl Store {
     /// Opens this master's data and joins its cluster. The cluster port must be served (see
     /// [`RaftServer`]), so that the others can reach this master.
-    pub async fn open(options: StoreOptions) -> Result<Self, OpenError> {
+    pub fn open(options: StoreOptions) -> BoxFuture<'static, Result<Self, OpenError>> {
+        // Boxed, so that all of openraft is compiled here and not in the crate that waits for it.
+        Box::pin(Self::assemble(options))
+    }
+
+    async fn assemble(options: StoreOptions) -> Result<Self, OpenError> {
         let config = raft_config(&options)?;
         let Opened { log, closed, identity, snapshots, machine, published } = open_aside(&options).await?;
         let peers = Peers::new(identity.clone(), &options.initial_masters, options.trust.clone());

@@ -16,6 +16,12 @@ use protox::prost_reflect::{DescriptorPool, Value};
 
 /// Users implement this service; masters call it.
 const CALLED_BY_MASTERS: &str = "skein.v1.MetricSource";
+const CODEC: &str = "crate::codec::SmallBuffers";
+/// How tonic's clients and servers make a unary call, and how ours do (`proto/src/unary.rs`).
+const UNARY_CALLS: [(&str, &str); 2] = [
+    ("self.inner.unary(req,", "crate::unary::call(&mut self.inner, req,"),
+    ("grpc.unary(method,", "grpc.unary(crate::unary::Handler::new(method),"),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     generate(&root(), &root().join("generated"))
@@ -36,10 +42,7 @@ fn generate(root: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     fs::write(out.join("skein.bin"), compiler.encode_file_descriptor_set())?;
     fs::write(out.join("access.rs"), access_table(&compiler.descriptor_pool())?)?;
     // Large and seldom there: every future that holds a spec would hold room for them.
-    let mut configured = tonic_prost_build::configure()
-        .out_dir(out)
-        .codec_path("crate::codec::SmallBuffers")
-        .bytes(".skein.v1");
+    let mut configured = tonic_prost_build::configure().out_dir(out).codec_path(CODEC).bytes(".skein.v1");
     for seldom in [
         "ContainerSpec.probes",
         "ContainerSpec.healthcheck",
@@ -53,10 +56,25 @@ fn generate(root: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
         configured = configured.boxed(format!(".skein.v1.{seldom}"));
     }
     configured.compile_fds(compiler.file_descriptor_set())?;
+    let code = out.join("skein.v1.rs");
+    fs::write(&code, with_shared_unary_code(&fs::read_to_string(&code)?))?;
     tonic_prost_build::configure().out_dir(out).compile_fds(protox::compile(external?, [root])?)?;
     // Last, so that `skein-proto` does not compile after an error.
     fs::write(out.join(sources::CHECKSUM_FILE), sources::checksum(root)? + "\n")?;
     Ok(())
+}
+
+/// The code of each call names its codec, and then makes the call.
+fn with_shared_unary_code(code: &str) -> String {
+    let mut calls = code.split(CODEC);
+    let mut changed = calls.next().unwrap_or_default().to_owned();
+    for call in calls {
+        match UNARY_CALLS.iter().find(|(tonic, _)| call.contains(tonic)) {
+            Some((tonic, own)) => changed.extend(["crate::unary::Unchanged", &call.replace(tonic, own)]),
+            None => changed.extend([CODEC, call]),
+        }
+    }
+    changed
 }
 
 /// The path of each call with the number of its access and whether it answers with a stream, sorted by path.
