@@ -8,7 +8,6 @@ pub mod app;
 pub mod args;
 pub mod command;
 pub mod completion;
-pub mod compose;
 mod compose_files;
 pub mod connection;
 mod convergence;
@@ -22,11 +21,12 @@ pub mod masters;
 mod names;
 pub mod output;
 mod progress;
-pub mod suggest;
 mod swarm;
 mod target;
 pub mod terminal;
 pub mod watch;
+
+pub use skein_compose::{self as compose, suggest};
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf, rc::Rc};
 

@@ -19,7 +19,8 @@ pub mod service;
 pub mod table;
 pub mod text;
 pub mod volume;
-pub mod yaml;
+
+pub use skein_compose::write_yaml as yaml;
 
 use serde_json::Value;
 use skein_common::Timestamp;

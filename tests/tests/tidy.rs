@@ -141,6 +141,19 @@ fn the_cores_depend_on_nothing_that_acts() {
         ("master/planner/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/metrics/Cargo.toml", &["skein-common", "skein-master-state", "thiserror"]),
+        (
+            "cli/compose/Cargo.toml",
+            &[
+                "skein-common",
+                "skein-master-state",
+                "skein-master-metrics",
+                "granit-parser",
+                "serde_json",
+                "shlex",
+                "strsim",
+                "thiserror",
+            ],
+        ),
         ("agent/core/Cargo.toml", &["skein-common", "serde", "imbl", "rmp-serde", "thiserror"]),
     ] {
         let text = fs::read_to_string(workspace().join(manifest)).expect("a manifest");

@@ -420,7 +420,7 @@ fn print_email(email: &EmailTarget) -> Map<String, Json> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output;
+    use crate::write_yaml;
 
     const EXAMPLE: &str = include_str!("../../../examples/alerts.yaml");
 
@@ -429,7 +429,7 @@ mod tests {
         let file = AlertFile::read("alerts.yaml", EXAMPLE).unwrap();
         let config = &file.config;
         assert!(!config.rules.is_empty() && config.receivers.len() >= 4 && !config.inhibit.is_empty());
-        let printed = output::yaml::render(&print(config));
+        let printed = write_yaml::render(&print(config));
         assert_eq!(AlertFile::read("printed", &printed).unwrap().config, *config, "{printed}");
     }
 

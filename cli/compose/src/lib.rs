@@ -39,8 +39,10 @@ mod scalar;
 mod schedule;
 mod service;
 mod substitute_variables;
+pub mod suggest;
 mod variable_values;
 mod volumes;
+pub mod write_yaml;
 mod yaml;
 
 use std::{

@@ -362,10 +362,7 @@ fn is_same(a: &Node, b: &Node) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        compose::{diagnostic::Report, print, yaml},
-        output::yaml::render,
-    };
+    use crate::{diagnostic::Report, print, write_yaml::render, yaml};
 
     /// An earlier service, a later one, and the merged result.
     const RULES: &[(&str, &str, &str)] = &[

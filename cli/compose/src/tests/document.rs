@@ -13,7 +13,7 @@ const DOCUMENT: &str = include_str!("../../../../docs/x-skein.md");
 
 const FROM_SWARM: &str = include_str!("../../../../docs/swarm.md");
 
-const COMPOSE_KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/compose.md");
+const COMPOSE_KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compose.md");
 
 /// The sections of a Compose file: the prefix of their keys, and the keys.
 const PARTS: [(&str, Keys); 26] = [
