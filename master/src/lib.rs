@@ -7,6 +7,7 @@
 pub mod agent_streams;
 pub mod backup;
 pub mod cluster_metrics;
+pub mod coalescing_stream;
 pub mod config;
 pub mod controllers;
 pub mod current_call;
@@ -27,4 +28,3 @@ pub mod status;
 pub mod term_tasks;
 pub mod usage;
 pub mod volumes;
-pub mod write_coalescing;

@@ -36,7 +36,7 @@ use crate::{
     shared::Shared,
 };
 
-mod batch;
+mod batch_proposals;
 mod compaction;
 mod disk_space;
 mod formation;
@@ -184,7 +184,7 @@ pub(crate) struct Inner {
     leadership: watch::Receiver<Leadership>,
     timing: Timing,
     proposals: Semaphore,
-    batches: batch::Batches,
+    batches: batch_proposals::Batches,
     /// Held while this master changes the membership.
     membership: tokio::sync::Mutex<()>,
     /// Names of the masters whose states differed at the last comparison of this leader.
@@ -291,7 +291,8 @@ impl Store {
         };
         tasks.spawn(compaction.run(stop.clone()).boxed());
         let lease = Duration::from_millis(options.timing.lease_ms());
-        let (batcher, batches) = batch::Batcher::new(raft.clone(), identity.id(), leadership.clone(), lease);
+        let (batcher, batches) =
+            batch_proposals::Batcher::new(raft.clone(), identity.id(), leadership.clone(), lease);
         tasks.spawn(batcher.run(stop.clone()).boxed());
         let store = Self(Shared::new(Inner {
             raft,

@@ -30,9 +30,9 @@ use super::{
     status_codes,
 };
 use crate::{
+    coalescing_stream::Gathered,
     listener::{self, Incoming, Link, Peer, Port},
     security::Security,
-    write_coalescing::Gathered,
 };
 
 /// A peer that answers no pings for the sum of these two is disconnected.
