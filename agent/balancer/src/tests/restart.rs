@@ -179,9 +179,15 @@ async fn a_stopping_balancer_finishes_open_requests_and_asks_clients_to_connect_
     let one = TestEndpoint::start(1).await;
     let rig = Rig::start(http(), &[&one]).await;
     let (mut busy, mut idle) = (rig.connect().await, rig.connect().await);
+    // The answer shows that the connection was accepted. Otherwise it would be reset with the listening socket.
+    idle.write_all(b"GET /who HTTP/1.1\r\nhost: web\r\n\r\n").await.unwrap();
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"\r\n\r\n1") {
+        answer.push(idle.read_u8().await.unwrap());
+    }
     let begun = b"POST /read HTTP/1.1\r\nhost: web\r\ncontent-length: 4\r\n\r\nab";
     busy.write_all(begun).await.unwrap();
-    while one.served() < 1 {
+    while one.served() < 2 {
         tokio::task::yield_now().await;
     }
     let finish = async {
