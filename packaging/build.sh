@@ -50,7 +50,7 @@ umask 022
 # Names and licence texts of the libraries in the binaries, as their licences ask for.
 licences() {
     local name folder text texts
-    (cd "$root" && "${CARGO:-cargo}" metadata --offline --format-version 1) \
+    (cd "$root" && "${CARGO:-cargo}" metadata --quiet --locked --format-version 1 --filter-platform host-tuple) \
         | jq -r '.workspace_members as $own | .packages[] | select(.id | IN($own[]) | not)
             | "\(.name) \(.version) (\(.license // "see below"))\t\(.manifest_path)"' \
         | LC_ALL=C sort | while IFS=$'\t' read -r name folder; do
