@@ -27,8 +27,8 @@ const CLIENTS: usize = 64;
 const BACKENDS: usize = 3;
 const START_LIMIT: Duration = Duration::from_secs(10);
 const IDLE: usize = 10_000;
-/// File descriptors of a balancer that are not connections.
-const OTHER_FILES: usize = 500;
+/// File descriptors that our balancer leaves to the rest of the agent, and some for its listeners and its pool.
+const OTHER_FILES: usize = 1_500;
 /// With uneven backends, a request that takes longer counts as failed.
 const UNEVEN_TIMEOUT_MS: u64 = 500;
 /// Time for one request in each of a backend's eight workers. The slow backend takes five times as long.
@@ -86,12 +86,13 @@ async fn listening(port: &Port) -> Result<()> {
     .await
 }
 
-/// Returns the number of connections that a balancer can hold with two file descriptors for each.
+/// Returns the number of connections that our balancer accepts on one port: they get three quarters of its file
+/// descriptors, two each.
 fn idle_connections() -> Result<usize> {
     let text = std::fs::read_to_string("/proc/self/limits").context("limits")?;
     let line = text.lines().find_map(|line| line.strip_prefix("Max open files")).context("Max open files")?;
     let limit = line.split_whitespace().next().and_then(|word| word.parse::<usize>().ok());
-    Ok(limit.map_or(IDLE, |limit| limit.saturating_sub(OTHER_FILES) / 2).clamp(1, IDLE))
+    Ok(limit.map_or(IDLE, |limit| limit.saturating_sub(OTHER_FILES) * 3 / 4 / 2).clamp(1, IDLE))
 }
 
 /// The measurements of one balancer.
