@@ -18,6 +18,8 @@ const CRATES: &[&str] = &[
     "agent/src",
     "agent/balancer/src",
     "cli/src",
+    "cli/compose/src",
+    "master/consensus/src",
 ];
 
 fn read(path: &str) -> String {
