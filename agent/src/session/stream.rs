@@ -61,7 +61,7 @@ pub(crate) enum End {
     Unreachable(#[source] tonic::transport::Error),
     #[error("no welcome within {WELCOME_LIMIT:?}")]
     NoWelcome,
-    #[error("the master does not lead; the leader is {leader:?}")]
+    #[error("the master does not lead; the leader is {}", if .leader.is_empty() { "not known" } else { .leader })]
     Redirected { leader: String, masters: Vec<String> },
     #[error("the master refused: {}", .0.message())]
     Refused(Status),

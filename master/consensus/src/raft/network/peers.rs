@@ -8,6 +8,7 @@
 
 use std::{
     collections::BTreeMap,
+    error::Error,
     sync::{
         Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -384,13 +385,14 @@ pub struct Reason<'a>(pub &'a Status);
 
 impl std::fmt::Display for Reason<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?}: {}", self.0.code(), self.0.message())?;
-        let mut source = std::error::Error::source(self.0);
-        while let Some(cause) = source {
-            write!(f, ": {cause}")?;
-            source = cause.source();
+        let mut text = format!("{:?}: {}", self.0.code(), self.0.message());
+        for cause in causes(self.0).map(ToString::to_string) {
+            // tonic's errors repeat the text of their causes.
+            if !text.contains(&cause) {
+                text.extend([": ", &cause]);
+            }
         }
-        Ok(())
+        f.write_str(&text)
     }
 }
 
@@ -427,12 +429,25 @@ impl Interceptor for Headers {
 /// Whether a failed call certainly never reached the peer: no connection could be made.
 #[must_use]
 pub fn never_sent(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(cause) = source {
-        if cause.is::<tonic::ConnectError>() {
-            return true;
-        }
-        source = cause.source();
+    causes(status).any(<dyn Error>::is::<tonic::ConnectError>)
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |cause| (*cause).source())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_names_each_cause_once() {
+        let reason = |message: &str| {
+            let mut status = Status::unavailable(message);
+            status.set_source(Arc::new(std::io::Error::other("connection refused")));
+            Reason(&status).to_string()
+        };
+        assert_eq!(reason("no answer"), "Unavailable: no answer: connection refused");
+        assert_eq!(reason("connection refused"), "Unavailable: connection refused");
     }
-    false
 }
