@@ -353,6 +353,15 @@ mod tests {
     }
 
     #[test]
+    fn default_values_are_stable_for_ever() {
+        // Entries on disk lack them. Another default would change the meaning of old entries.
+        let spec = ServiceSpec::new("web", ContainerSpec::new("nginx"));
+        let entry = without_defaults(OldestReader::V0_2, || rmp_serde::to_vec_named(&spec)).unwrap();
+        let read: ServiceSpec = rmp_serde::from_slice(&entry).unwrap();
+        assert_eq!(fnv1a(&rmp_serde::to_vec_named(&read).unwrap()), 4_515_547_947_948_216_287);
+    }
+
+    #[test]
     fn a_followers_clock_does_not_set_everybodys() {
         let now = Timestamp::from_unix_ms(1_000_000);
         let command = |at| Command {
