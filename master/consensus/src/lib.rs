@@ -2,7 +2,7 @@
 //! cluster's time. [`store::Store`] is the interface for the rest of the master.
 //!
 //! Invariant: no other crate of the product depends on openraft.
-//! Deliberately not here: what a command does (`master/state`), who may propose it, and the server of the cluster port
+//! Deliberately not here: what a command does (`master/state`), access checks, and the server of the cluster port
 //! (`master`).
 
 pub mod clock;

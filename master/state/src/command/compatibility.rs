@@ -8,7 +8,7 @@
 //! [`required_level`]. If a command makes sense without it, remove it in [`Command::for_level`].
 //!
 //! Invariant: `apply` never asks for the level, because a command that is in the log was allowed.
-//! Deliberately not here: who refuses the command (`master/consensus/src/store/upgrade.rs`).
+//! Deliberately not here: where the command is refused (`master/consensus/src/store/upgrade.rs`).
 
 use skein_common::{
     config::ConfigMount,
