@@ -14,13 +14,17 @@ pub struct User {
     #[prost(enumeration = "Privilege", repeated, tag = "4")]
     pub privileges: ::prost::alloc::vec::Vec<i32>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LoginRequest {
     /// skl_...
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LoginResponse {
     /// skt_..., for the header `authorization: Bearer ...`.
     #[prost(string, tag = "1")]
@@ -32,17 +36,25 @@ pub struct LoginResponse {
     #[prost(message, optional, tag = "3")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetAuthorityRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetAuthorityResponse {
     /// A PEM file.
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetSecurityRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetSecurityResponse {
     /// This master has the cluster key.
     #[prost(bool, tag = "1")]
@@ -58,7 +70,9 @@ pub struct GetSecurityResponse {
     pub plain_clients: ::prost::alloc::vec::Vec<PlainClient>,
 }
 /// A client that does not use TLS.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PlainClient {
     /// Its address.
     #[prost(string, tag = "1")]
@@ -70,50 +84,70 @@ pub struct PlainClient {
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RequireTlsRequest {
     /// Also when nodes or masters have no key. Nodes lose their connection until they join with a token, masters until they
     /// have the cluster key.
     #[prost(bool, tag = "1")]
     pub force: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RequireTlsResponse {}
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetCallerRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetCallerResponse {
     /// Absent for root on a master's own socket, and in a cluster without a cluster key: both may do everything.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetUserRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetUserResponse {
     /// As stored.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListUsersRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListUsersResponse {
     /// In order of name.
     #[prost(message, repeated, tag = "1")]
     pub users: ::prost::alloc::vec::Vec<User>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteUserRequest {
     /// Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteUserResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateTokenRequest {
@@ -136,7 +170,9 @@ pub struct CreateTokenRequest {
     #[prost(string, tag = "6")]
     pub note: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateTokenResponse {
     /// skl_..., skt_... or skj_...
     #[prost(string, tag = "1")]
@@ -178,27 +214,37 @@ pub struct Token {
     #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListTokensRequest {
     /// Only those of this user; empty = all.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListTokensResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RevokeTokenRequest {
     /// Its id, or the token itself.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RevokeTokenResponse {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JoinNodeRequest {
     /// skj_...
     #[prost(string, tag = "1")]
@@ -210,25 +256,33 @@ pub struct JoinNodeRequest {
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JoinNodeResponse {
     /// When the node's key expires. The agent renews it before.
     #[prost(message, optional, tag = "1")]
     pub key_expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RenewNodeKeyRequest {
     /// SHA-256 of the new public key (SubjectPublicKeyInfo).
     #[prost(bytes = "bytes", tag = "1")]
     pub key_digest: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RenewNodeKeyResponse {
     /// When the new key expires.
     #[prost(message, optional, tag = "1")]
     pub key_expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JoinMasterRequest {
     /// skj_...
     #[prost(string, tag = "1")]
@@ -237,7 +291,9 @@ pub struct JoinMasterRequest {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JoinMasterResponse {
     /// The content of the file cluster.key.
     #[prost(string, tag = "1")]
@@ -246,7 +302,9 @@ pub struct JoinMasterResponse {
     #[prost(string, repeated, tag = "2")]
     pub cluster_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Secret {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 64 characters.
     #[prost(string, tag = "1")]
@@ -270,7 +328,9 @@ pub struct Secret {
     #[prost(string, repeated, tag = "6")]
     pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetSecretRequest {
     /// Required.
     #[prost(string, tag = "1")]
@@ -288,7 +348,9 @@ pub struct SetSecretRequest {
     #[prost(bool, tag = "4")]
     pub create_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetSecretResponse {
     /// The new version, or the present one if the content is the same.
     #[prost(message, optional, tag = "1")]
@@ -297,21 +359,29 @@ pub struct SetSecretResponse {
     #[prost(bool, tag = "2")]
     pub changed: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListSecretsRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListSecretsResponse {
     /// In order of name.
     #[prost(message, repeated, tag = "1")]
     pub secrets: ::prost::alloc::vec::Vec<Secret>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteSecretRequest {
     /// Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteSecretResponse {}
 /// The access that a call needs. Each rpc of the API declares it: option (skein.v1.access) = ACCESS_VIEWER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -575,22 +645,7 @@ pub mod access_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LoginRequest>,
         ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/Login",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "Login"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/Login", request.into_request()).await
         }
         /// The certificate of the cluster's authority, with which other programs know the masters.
         pub async fn get_authority(
@@ -600,22 +655,7 @@ pub mod access_service_client {
             tonic::Response<super::GetAuthorityResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/GetAuthority",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "GetAuthority"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetAuthority", request.into_request()).await
         }
         /// How far the cluster is secured, as the asked master sees it.
         pub async fn get_security(
@@ -625,22 +665,7 @@ pub mod access_service_client {
             tonic::Response<super::GetSecurityResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/GetSecurity",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "GetSecurity"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetSecurity", request.into_request()).await
         }
         /// Ends connections in plain text for good. FAILED_PRECONDITION while nodes have no key of their own.
         pub async fn require_tls(
@@ -650,22 +675,7 @@ pub mod access_service_client {
             tonic::Response<super::RequireTlsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/RequireTls",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "RequireTls"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/RequireTls", request.into_request()).await
         }
         /// Who the caller is, and what it may do.
         pub async fn get_caller(
@@ -675,22 +685,7 @@ pub mod access_service_client {
             tonic::Response<super::GetCallerResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/GetCaller",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "GetCaller"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetCaller", request.into_request()).await
         }
         /// Creates a user, or replaces its role. Its tokens stay.
         pub async fn set_user(
@@ -700,22 +695,7 @@ pub mod access_service_client {
             tonic::Response<super::SetUserResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/SetUser",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "SetUser"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/SetUser", request.into_request()).await
         }
         /// Users in order of name.
         pub async fn list_users(
@@ -725,22 +705,7 @@ pub mod access_service_client {
             tonic::Response<super::ListUsersResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/ListUsers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "ListUsers"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListUsers", request.into_request()).await
         }
         /// Deletes a user with all its tokens. Its open calls end.
         pub async fn delete_user(
@@ -750,22 +715,7 @@ pub mod access_service_client {
             tonic::Response<super::DeleteUserResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/DeleteUser",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "DeleteUser"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/DeleteUser", request.into_request()).await
         }
         /// Creates a token for a login, for a program, or for machines that join. The answer is the only place where it can be
         /// read: masters store its digest.
@@ -776,22 +726,7 @@ pub mod access_service_client {
             tonic::Response<super::CreateTokenResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/CreateToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "CreateToken"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/CreateToken", request.into_request()).await
         }
         /// Tokens that have not expired, oldest first.
         pub async fn list_tokens(
@@ -801,22 +736,7 @@ pub mod access_service_client {
             tonic::Response<super::ListTokensResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/ListTokens",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "ListTokens"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListTokens", request.into_request()).await
         }
         /// Ends a token at once. Open calls that it began end, too.
         pub async fn revoke_token(
@@ -826,22 +746,7 @@ pub mod access_service_client {
             tonic::Response<super::RevokeTokenResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AccessService/RevokeToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AccessService", "RevokeToken"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/RevokeToken", request.into_request()).await
         }
     }
 }
@@ -1021,500 +926,45 @@ pub mod access_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.AccessService/Login" => {
-                    #[allow(non_camel_case_types)]
-                    struct LoginSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::LoginRequest> for LoginSvc<T> {
-                        type Response = super::LoginResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LoginRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::login(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LoginSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::login(it, req)))
                 }
                 "/skein.v1.AccessService/GetAuthority" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetAuthoritySvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::GetAuthorityRequest>
-                    for GetAuthoritySvc<T> {
-                        type Response = super::GetAuthorityResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetAuthorityRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::get_authority(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetAuthoritySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_authority(it, req)))
                 }
                 "/skein.v1.AccessService/GetSecurity" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSecuritySvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::GetSecurityRequest>
-                    for GetSecuritySvc<T> {
-                        type Response = super::GetSecurityResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetSecurityRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::get_security(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSecuritySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_security(it, req)))
                 }
                 "/skein.v1.AccessService/RequireTls" => {
-                    #[allow(non_camel_case_types)]
-                    struct RequireTlsSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::RequireTlsRequest>
-                    for RequireTlsSvc<T> {
-                        type Response = super::RequireTlsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RequireTlsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::require_tls(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RequireTlsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::require_tls(it, req)))
                 }
                 "/skein.v1.AccessService/GetCaller" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetCallerSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::GetCallerRequest>
-                    for GetCallerSvc<T> {
-                        type Response = super::GetCallerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCallerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::get_caller(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetCallerSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_caller(it, req)))
                 }
                 "/skein.v1.AccessService/SetUser" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetUserSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::SetUserRequest>
-                    for SetUserSvc<T> {
-                        type Response = super::SetUserResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetUserRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::set_user(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetUserSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_user(it, req)))
                 }
                 "/skein.v1.AccessService/ListUsers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListUsersSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::ListUsersRequest>
-                    for ListUsersSvc<T> {
-                        type Response = super::ListUsersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListUsersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::list_users(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListUsersSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_users(it, req)))
                 }
                 "/skein.v1.AccessService/DeleteUser" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteUserSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::DeleteUserRequest>
-                    for DeleteUserSvc<T> {
-                        type Response = super::DeleteUserResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteUserRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::delete_user(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteUserSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_user(it, req)))
                 }
                 "/skein.v1.AccessService/CreateToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateTokenSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::CreateTokenRequest>
-                    for CreateTokenSvc<T> {
-                        type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::create_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateTokenSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_token(it, req)))
                 }
                 "/skein.v1.AccessService/ListTokens" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTokensSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::ListTokensRequest>
-                    for ListTokensSvc<T> {
-                        type Response = super::ListTokensResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTokensRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::list_tokens(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTokensSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_tokens(it, req)))
                 }
                 "/skein.v1.AccessService/RevokeToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeTokenSvc<T: AccessService>(pub Arc<T>);
-                    impl<
-                        T: AccessService,
-                    > tonic::server::UnaryService<super::RevokeTokenRequest>
-                    for RevokeTokenSvc<T> {
-                        type Response = super::RevokeTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AccessService>::revoke_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeTokenSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::revoke_token(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -1646,22 +1096,7 @@ pub mod join_service_client {
             tonic::Response<super::JoinNodeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.JoinService/JoinNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.JoinService", "JoinNode"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/JoinNode", request.into_request()).await
         }
         /// Replaces the key of the node that calls. The old key stops working when the new one is used for the first time. Of all
         /// calls only this one accepts a key that has expired.
@@ -1672,22 +1107,7 @@ pub mod join_service_client {
             tonic::Response<super::RenewNodeKeyResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.JoinService/RenewNodeKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.JoinService", "RenewNodeKey"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/RenewNodeKey", request.into_request()).await
         }
         /// Gives a new master the cluster key, and the addresses of the others.
         pub async fn join_master(
@@ -1697,22 +1117,7 @@ pub mod join_service_client {
             tonic::Response<super::JoinMasterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.JoinService/JoinMaster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.JoinService", "JoinMaster"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/JoinMaster", request.into_request()).await
         }
     }
 }
@@ -1832,141 +1237,21 @@ pub mod join_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.JoinService/JoinNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinNodeSvc<T: JoinService>(pub Arc<T>);
-                    impl<
-                        T: JoinService,
-                    > tonic::server::UnaryService<super::JoinNodeRequest>
-                    for JoinNodeSvc<T> {
-                        type Response = super::JoinNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as JoinService>::join_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinNodeSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::join_node(it, req)))
                 }
                 "/skein.v1.JoinService/RenewNodeKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct RenewNodeKeySvc<T: JoinService>(pub Arc<T>);
-                    impl<
-                        T: JoinService,
-                    > tonic::server::UnaryService<super::RenewNodeKeyRequest>
-                    for RenewNodeKeySvc<T> {
-                        type Response = super::RenewNodeKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RenewNodeKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as JoinService>::renew_node_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RenewNodeKeySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::renew_node_key(it, req)))
                 }
                 "/skein.v1.JoinService/JoinMaster" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinMasterSvc<T: JoinService>(pub Arc<T>);
-                    impl<
-                        T: JoinService,
-                    > tonic::server::UnaryService<super::JoinMasterRequest>
-                    for JoinMasterSvc<T> {
-                        type Response = super::JoinMasterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinMasterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as JoinService>::join_master(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinMasterSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::join_master(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -2098,22 +1383,7 @@ pub mod secret_service_client {
             tonic::Response<super::SetSecretResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.SecretService/SetSecret",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.SecretService", "SetSecret"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/SetSecret", request.into_request()).await
         }
         /// Secrets in order of name, without their content, which no call returns.
         pub async fn list_secrets(
@@ -2123,22 +1393,7 @@ pub mod secret_service_client {
             tonic::Response<super::ListSecretsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.SecretService/ListSecrets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.SecretService", "ListSecrets"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/ListSecrets", request.into_request()).await
         }
         /// FAILED_PRECONDITION while a service uses it.
         pub async fn delete_secret(
@@ -2148,22 +1403,7 @@ pub mod secret_service_client {
             tonic::Response<super::DeleteSecretResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.SecretService/DeleteSecret",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.SecretService", "DeleteSecret"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/DeleteSecret", request.into_request()).await
         }
     }
 }
@@ -2282,141 +1522,21 @@ pub mod secret_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.SecretService/SetSecret" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetSecretSvc<T: SecretService>(pub Arc<T>);
-                    impl<
-                        T: SecretService,
-                    > tonic::server::UnaryService<super::SetSecretRequest>
-                    for SetSecretSvc<T> {
-                        type Response = super::SetSecretResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetSecretRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SecretService>::set_secret(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetSecretSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_secret(it, req)))
                 }
                 "/skein.v1.SecretService/ListSecrets" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSecretsSvc<T: SecretService>(pub Arc<T>);
-                    impl<
-                        T: SecretService,
-                    > tonic::server::UnaryService<super::ListSecretsRequest>
-                    for ListSecretsSvc<T> {
-                        type Response = super::ListSecretsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListSecretsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SecretService>::list_secrets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSecretsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_secrets(it, req)))
                 }
                 "/skein.v1.SecretService/DeleteSecret" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSecretSvc<T: SecretService>(pub Arc<T>);
-                    impl<
-                        T: SecretService,
-                    > tonic::server::UnaryService<super::DeleteSecretRequest>
-                    for DeleteSecretSvc<T> {
-                        type Response = super::DeleteSecretResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteSecretRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SecretService>::delete_secret(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSecretSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_secret(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -2466,21 +1586,27 @@ pub mod secret_service_server {
 /// OUT_OF_RANGE: that revision is no longer kept; start over without after_revision.
 /// A reader that falls too far behind is ended with ABORTED, reason SLOW_CONSUMER and the revision to resume from in
 /// ErrorInfo.metadata\["resume_revision"\].
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Synced {
     /// The snapshot is the state at this revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
 /// Progress without news.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Bookmark {
     /// Everything up to here has been sent.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
 /// Amounts of what a node has and an instance needs.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Resources {
     /// Thousandths of a core.
     #[prost(uint64, tag = "1")]
@@ -2588,7 +1714,9 @@ pub struct PlacementPolicy {
     pub tolerations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// No part of the cluster has more than max_skew instances of the service above the part with fewest.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TopologySpread {
     /// node, node.pool or node.labels.NAME; nodes without the label are out.
     #[prost(string, tag = "1")]
@@ -2617,7 +1745,9 @@ pub struct Affinity {
     pub weight: ::core::option::Option<u32>,
 }
 /// What one instance needs of a generic resource.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GenericRequest {
     /// For example gpu.
     #[prost(string, tag = "1")]
@@ -2633,7 +1763,9 @@ pub struct GenericRequest {
     pub models: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a node has of a generic resource.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GenericResource {
     /// For example gpu.
     #[prost(string, tag = "1")]
@@ -2646,7 +1778,9 @@ pub struct GenericResource {
     pub count: u32,
 }
 /// A device, or a share of one, that an instance has been given.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeviceShare {
     /// As in GenericResource.
     #[prost(string, tag = "1")]
@@ -2727,7 +1861,9 @@ impl AffinityDirection {
     }
 }
 /// Settings of the whole cluster. Absent = the default.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ClusterConfig {
     /// How instances come to nodes.
     #[prost(message, optional, tag = "1")]
@@ -2743,7 +1879,9 @@ pub struct ClusterConfig {
     pub volume_backups: ::core::option::Option<VolumeBackupConfig>,
 }
 /// Where backups of volumes are. They have the format of restic.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VolumeBackupConfig {
     /// An absolute folder that all nodes share, or s3://BUCKET/FOLDER; empty = volumes cannot be backed up.
     #[prost(string, tag = "1")]
@@ -2772,7 +1910,9 @@ pub struct MonitoringConfig {
     pub sampling: i32,
 }
 /// How containers reach services.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NetworkingConfig {
     /// Where services have their virtual addresses: ADDRESS/BITS, /8 to /28; default 10.254.0.0/16. A change gives every
     /// service outside it another address.
@@ -2796,7 +1936,9 @@ pub struct SchedulingConfig {
     pub rebalance: ::core::option::Option<RebalanceConfig>,
 }
 /// Decimal numbers, 0 to 10^15 with at most three decimals; exponentially apart by default.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ScoreWeights {
     /// Default 1000000000000. The same on every node: it orders the queue.
     #[prost(string, tag = "1")]
@@ -2813,7 +1955,9 @@ pub struct ScoreWeights {
     pub utilisation: ::prost::alloc::string::String,
 }
 /// When the cluster rebalances itself.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RebalanceConfig {
     /// After a node has joined or come back, and at the interval; default false.
     #[prost(bool, optional, tag = "1")]
@@ -2834,7 +1978,9 @@ pub struct GetClusterConfigRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetClusterConfigResponse {
     /// What was set.
     #[prost(message, optional, tag = "1")]
@@ -2849,7 +1995,9 @@ pub struct GetClusterConfigResponse {
     #[prost(message, optional, tag = "4")]
     pub rebalance: ::core::option::Option<RebalanceRun>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateClusterConfigRequest {
     /// Replaces what is set. Required.
     #[prost(message, optional, tag = "1")]
@@ -2868,7 +2016,9 @@ pub struct UpdateClusterConfigRequest {
     #[prost(message, optional, tag = "5")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateClusterConfigResponse {
     /// What is set now.
     #[prost(message, optional, tag = "1")]
@@ -2914,7 +2064,9 @@ pub struct RebalanceRequest {
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RebalanceResponse {
     /// In the order in which they would be made.
     #[prost(message, repeated, tag = "1")]
@@ -2924,7 +2076,9 @@ pub struct RebalanceResponse {
     pub run: ::core::option::Option<RebalanceRun>,
 }
 /// An instance is replaced by one elsewhere.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RebalanceMove {
     /// Id of the instance that is replaced.
     #[prost(string, tag = "1")]
@@ -2957,13 +2111,17 @@ pub struct RebalanceMove {
     #[prost(bool, tag = "10")]
     pub start_first: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StopRebalanceRequest {
     /// A repeat with the same id is answered as the first was.
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StopRebalanceResponse {
     /// There was one under way.
     #[prost(bool, tag = "1")]
@@ -3001,9 +2159,13 @@ pub struct Member {
     #[prost(message, optional, tag = "9")]
     pub round_trip: ::core::option::Option<::prost_types::Duration>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetStatusRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetStatusResponse {
     /// Empty until the cluster has been formed.
     #[prost(string, tag = "1")]
@@ -3056,7 +2218,9 @@ pub struct GetStatusResponse {
     #[prost(message, optional, tag = "22")]
     pub election_timeout: ::core::option::Option<::prost_types::Duration>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AddMasterRequest {
     /// Name that the new master was started with. Required.
     #[prost(string, tag = "1")]
@@ -3068,19 +2232,25 @@ pub struct AddMasterRequest {
     #[prost(string, tag = "3")]
     pub cluster_address: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AddMasterResponse {
     /// With the new one.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RemoveMasterRequest {
     /// Name of the master. Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RemoveMasterResponse {
     /// Those that are left.
     #[prost(message, repeated, tag = "1")]
@@ -3089,13 +2259,17 @@ pub struct RemoveMasterResponse {
     #[prost(bool, tag = "2")]
     pub removed: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TransferLeadershipRequest {
     /// Empty = the voter that is furthest.
     #[prost(string, tag = "1")]
     pub to: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TransferLeadershipResponse {
     /// Who leads now.
     #[prost(string, tag = "1")]
@@ -3287,22 +2461,7 @@ pub mod cluster_service_client {
             tonic::Response<super::GetStatusResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/GetStatus",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterService", "GetStatus"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetStatus", request.into_request()).await
         }
         /// Adds a master that was started without --initial-masters: first as learner, then, when it has caught up, as
         /// voter. Answers when it votes.
@@ -3313,22 +2472,7 @@ pub mod cluster_service_client {
             tonic::Response<super::AddMasterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/AddMaster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterService", "AddMaster"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/AddMaster", request.into_request()).await
         }
         /// Removes a master from the members. FAILED_PRECONDITION for the last voter.
         pub async fn remove_master(
@@ -3338,22 +2482,7 @@ pub mod cluster_service_client {
             tonic::Response<super::RemoveMasterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/RemoveMaster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterService", "RemoveMaster"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/RemoveMaster", request.into_request()).await
         }
         /// Hands leadership to another voter.
         pub async fn transfer_leadership(
@@ -3363,24 +2492,7 @@ pub mod cluster_service_client {
             tonic::Response<super::TransferLeadershipResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/TransferLeadership",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("skein.v1.ClusterService", "TransferLeadership"),
-                );
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/TransferLeadership", request.into_request()).await
         }
         /// Settings of the whole cluster: what was set, and what holds.
         pub async fn get_cluster_config(
@@ -3390,22 +2502,7 @@ pub mod cluster_service_client {
             tonic::Response<super::GetClusterConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/GetClusterConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterService", "GetClusterConfig"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetClusterConfig", request.into_request()).await
         }
         /// Replaces what is set; everything absent follows the defaults again.
         pub async fn update_cluster_config(
@@ -3415,24 +2512,7 @@ pub mod cluster_service_client {
             tonic::Response<super::UpdateClusterConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/UpdateClusterConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("skein.v1.ClusterService", "UpdateClusterConfig"),
-                );
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/UpdateClusterConfig", request.into_request()).await
         }
         /// Moves instances to where they do better, a few at a time, until no move is worth it. Answers at once with the moves
         /// as they are foreseen; what happens meanwhile changes them. FAILED_PRECONDITION when a rebalancing with another aim
@@ -3444,22 +2524,7 @@ pub mod cluster_service_client {
             tonic::Response<super::RebalanceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/Rebalance",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterService", "Rebalance"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/Rebalance", request.into_request()).await
         }
         /// Begins no further move.
         pub async fn stop_rebalance(
@@ -3469,22 +2534,7 @@ pub mod cluster_service_client {
             tonic::Response<super::StopRebalanceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterService/StopRebalance",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterService", "StopRebalance"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/StopRebalance", request.into_request()).await
         }
     }
 }
@@ -3645,372 +2695,36 @@ pub mod cluster_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.ClusterService/GetStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetStatusSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::GetStatusRequest>
-                    for GetStatusSvc<T> {
-                        type Response = super::GetStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::get_status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetStatusSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_status(it, req)))
                 }
                 "/skein.v1.ClusterService/AddMaster" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddMasterSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::AddMasterRequest>
-                    for AddMasterSvc<T> {
-                        type Response = super::AddMasterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddMasterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::add_master(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddMasterSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::add_master(it, req)))
                 }
                 "/skein.v1.ClusterService/RemoveMaster" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveMasterSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::RemoveMasterRequest>
-                    for RemoveMasterSvc<T> {
-                        type Response = super::RemoveMasterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveMasterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::remove_master(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveMasterSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_master(it, req)))
                 }
                 "/skein.v1.ClusterService/TransferLeadership" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransferLeadershipSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::TransferLeadershipRequest>
-                    for TransferLeadershipSvc<T> {
-                        type Response = super::TransferLeadershipResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TransferLeadershipRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::transfer_leadership(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransferLeadershipSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::transfer_leadership(it, req)))
                 }
                 "/skein.v1.ClusterService/GetClusterConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetClusterConfigSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::GetClusterConfigRequest>
-                    for GetClusterConfigSvc<T> {
-                        type Response = super::GetClusterConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetClusterConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::get_cluster_config(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetClusterConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_cluster_config(it, req)))
                 }
                 "/skein.v1.ClusterService/UpdateClusterConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateClusterConfigSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::UpdateClusterConfigRequest>
-                    for UpdateClusterConfigSvc<T> {
-                        type Response = super::UpdateClusterConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateClusterConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::update_cluster_config(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateClusterConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_cluster_config(it, req)))
                 }
                 "/skein.v1.ClusterService/Rebalance" => {
-                    #[allow(non_camel_case_types)]
-                    struct RebalanceSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::RebalanceRequest>
-                    for RebalanceSvc<T> {
-                        type Response = super::RebalanceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RebalanceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::rebalance(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RebalanceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::rebalance(it, req)))
                 }
                 "/skein.v1.ClusterService/StopRebalance" => {
-                    #[allow(non_camel_case_types)]
-                    struct StopRebalanceSvc<T: ClusterService>(pub Arc<T>);
-                    impl<
-                        T: ClusterService,
-                    > tonic::server::UnaryService<super::StopRebalanceRequest>
-                    for StopRebalanceSvc<T> {
-                        type Response = super::StopRebalanceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StopRebalanceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterService>::stop_rebalance(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StopRebalanceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_rebalance(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -4149,7 +2863,9 @@ pub struct BalancePolicy {
     pub max_body_bytes: ::core::option::Option<u64>,
 }
 /// The weight of all instances on nodes with this label.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeWeight {
     /// Name of a node's label, without the prefix `node.labels.`.
     #[prost(string, tag = "1")]
@@ -4162,7 +2878,9 @@ pub struct NodeWeight {
     pub weight: u32,
 }
 /// Each node's balancer looks by itself whether instances are well. Never more than half of them are out.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ActiveCheck {
     /// A GET of it must be answered with a status below 400; empty = a connection is enough.
     #[prost(string, tag = "1")]
@@ -4403,7 +3121,9 @@ pub struct Node {
     pub local_volumes: ::prost::alloc::vec::Vec<LocalVolume>,
 }
 /// A volume of the node's own container engine.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LocalVolume {
     /// As the container engine names it.
     #[prost(string, tag = "1")]
@@ -4416,7 +3136,9 @@ pub struct LocalVolume {
     pub is_awaited: bool,
 }
 /// What an agent says about its machine.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeDescription {
     /// Unique in the cluster.
     #[prost(string, tag = "1")]
@@ -4467,7 +3189,9 @@ pub struct GetNodeRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetNodeResponse {
     /// With its local volumes.
     #[prost(message, optional, tag = "1")]
@@ -4485,7 +3209,9 @@ pub struct ListNodesRequest {
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListNodesResponse {
     /// In the order of their ids.
     #[prost(message, repeated, tag = "1")]
@@ -4524,7 +3250,9 @@ pub struct UpdateNodeRequest {
     pub drain_within: ::core::option::Option<::prost_types::Duration>,
 }
 /// Labels of a node.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeLabels {
     /// Names and values.
     #[prost(map = "string, string", tag = "1")]
@@ -4533,13 +3261,17 @@ pub struct NodeLabels {
         ::prost::alloc::string::String,
     >,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateNodeResponse {
     /// As it is now, or would be with validate_only.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteNodeRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -4558,9 +3290,13 @@ pub struct DeleteNodeRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteNodeResponse {}
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchNodesRequest {
     /// Resume after this revision; 0 = begin with a snapshot.
     #[prost(uint64, tag = "1")]
@@ -4592,7 +3328,9 @@ pub mod watch_nodes_response {
     }
 }
 /// All nodes changed by one revision.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeChanges {
     /// Resume after this one.
     #[prost(uint64, tag = "1")]
@@ -4771,22 +3509,7 @@ pub mod node_service_client {
             tonic::Response<super::GetNodeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.NodeService/GetNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.NodeService", "GetNode"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/GetNode", request.into_request()).await
         }
         /// Nodes in order of id.
         pub async fn list_nodes(
@@ -4796,22 +3519,7 @@ pub mod node_service_client {
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.NodeService/ListNodes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.NodeService", "ListNodes"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/ListNodes", request.into_request()).await
         }
         /// Sets availability (activate, pause, drain) and labels.
         pub async fn update_node(
@@ -4821,22 +3529,7 @@ pub mod node_service_client {
             tonic::Response<super::UpdateNodeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.NodeService/UpdateNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.NodeService", "UpdateNode"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/UpdateNode", request.into_request()).await
         }
         /// Forgets a node. FAILED_PRECONDITION while it is up or runs something, unless force.
         pub async fn delete_node(
@@ -4846,22 +3539,7 @@ pub mod node_service_client {
             tonic::Response<super::DeleteNodeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.NodeService/DeleteNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.NodeService", "DeleteNode"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/DeleteNode", request.into_request()).await
         }
         /// Nodes as they change; the protocol is in api.proto.
         pub async fn watch_nodes(
@@ -5020,186 +3698,24 @@ pub mod node_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.NodeService/GetNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNodeSvc<T: NodeService>(pub Arc<T>);
-                    impl<
-                        T: NodeService,
-                    > tonic::server::UnaryService<super::GetNodeRequest>
-                    for GetNodeSvc<T> {
-                        type Response = super::GetNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeService>::get_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNodeSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_node(it, req)))
                 }
                 "/skein.v1.NodeService/ListNodes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNodesSvc<T: NodeService>(pub Arc<T>);
-                    impl<
-                        T: NodeService,
-                    > tonic::server::UnaryService<super::ListNodesRequest>
-                    for ListNodesSvc<T> {
-                        type Response = super::ListNodesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNodesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeService>::list_nodes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNodesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_nodes(it, req)))
                 }
                 "/skein.v1.NodeService/UpdateNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateNodeSvc<T: NodeService>(pub Arc<T>);
-                    impl<
-                        T: NodeService,
-                    > tonic::server::UnaryService<super::UpdateNodeRequest>
-                    for UpdateNodeSvc<T> {
-                        type Response = super::UpdateNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeService>::update_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateNodeSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_node(it, req)))
                 }
                 "/skein.v1.NodeService/DeleteNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteNodeSvc<T: NodeService>(pub Arc<T>);
-                    impl<
-                        T: NodeService,
-                    > tonic::server::UnaryService<super::DeleteNodeRequest>
-                    for DeleteNodeSvc<T> {
-                        type Response = super::DeleteNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeService>::delete_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteNodeSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_node(it, req)))
                 }
                 "/skein.v1.NodeService/WatchNodes" => {
                     #[allow(non_camel_case_types)]
@@ -5353,7 +3869,9 @@ pub struct AutoscalePolicy {
     pub forecast: ::core::option::Option<ForecastPolicy>,
 }
 /// Where metrics should be. Each that is given proposes a number of instances.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AutoscaleTargets {
     /// Percent of the reservation (without one: of the limit), on average.
     #[prost(double, optional, tag = "1")]
@@ -5417,7 +3935,9 @@ pub mod external_target {
     }
 }
 /// An instant query whose answer is one number: a scalar, or a vector of one sample.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PrometheusSource {
     /// Such as <http://prometheus:9090.> Required.
     #[prost(string, tag = "1")]
@@ -5427,7 +3947,9 @@ pub struct PrometheusSource {
     pub query: ::prost::alloc::string::String,
 }
 /// A GET whose answer is JSON.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JsonSource {
     /// Required.
     #[prost(string, tag = "1")]
@@ -5436,7 +3958,9 @@ pub struct JsonSource {
     #[prost(string, tag = "2")]
     pub pointer: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GrpcSource {
     /// HOST:PORT, in plain text. Required.
     #[prost(string, tag = "1")]
@@ -5482,7 +4006,9 @@ pub mod rate_policy {
     }
 }
 /// At least min instances from each time of the line on, for a while.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ScheduledFloor {
     /// Such as "0 8 * * mon-fri". Required.
     #[prost(string, tag = "1")]
@@ -5498,7 +4024,9 @@ pub struct ScheduledFloor {
     pub min: u32,
 }
 /// A forecast only ever raises, and is used only while it proves better than "as now" and "as yesterday".
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ForecastPolicy {
     /// How often demand should lie below it, from 0 to 1; absent = 0.55: the room above the target is for
     /// the rest.
@@ -5511,13 +4039,17 @@ pub struct ForecastPolicy {
     #[prost(bool, tag = "3")]
     pub only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AutoscaleStatusRequest {
     /// Name or id; empty = all that have a policy.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AutoscaleStatusResponse {
     /// In the order of names.
     #[prost(message, repeated, tag = "1")]
@@ -5572,7 +4104,9 @@ pub struct AutoscaleStatus {
     #[prost(message, repeated, tag = "15")]
     pub recent: ::prost::alloc::vec::Vec<AutoscalePoint>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ManualFloor {
     /// The autoscaler does not go below this number ...
     #[prost(uint32, tag = "1")]
@@ -5582,7 +4116,9 @@ pub struct ManualFloor {
     pub until: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// So many instances will be needed then.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ForeseenNeed {
     /// Instances that the forecast asks for.
     #[prost(uint32, tag = "1")]
@@ -5592,7 +4128,9 @@ pub struct ForeseenNeed {
     pub at: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// One minute.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AutoscalePoint {
     /// Begin of the minute.
     #[prost(message, optional, tag = "1")]
@@ -5611,7 +4149,9 @@ pub struct AutoscalePoint {
     pub foreseen: ::core::option::Option<f64>,
 }
 /// How many, and all that led to it.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AutoscaleDecision {
     /// When it was made, by the leader's clock.
     #[prost(message, optional, tag = "1")]
@@ -5659,7 +4199,9 @@ pub struct ListDecisionsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListDecisionsResponse {
     /// Newest first.
     #[prost(message, repeated, tag = "1")]
@@ -5668,7 +4210,9 @@ pub struct ListDecisionsResponse {
     #[prost(message, repeated, tag = "2")]
     pub demand: ::prost::alloc::vec::Vec<DemandSample>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExplainAutoscaleRequest {
     /// Name or id. Required.
     #[prost(string, tag = "1")]
@@ -5677,7 +4221,9 @@ pub struct ExplainAutoscaleRequest {
     #[prost(bool, tag = "2")]
     pub last_change: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExplainAutoscaleResponse {
     /// The decision that the sentences are about.
     #[prost(message, optional, tag = "1")]
@@ -5686,7 +4232,9 @@ pub struct ExplainAutoscaleResponse {
     #[prost(string, repeated, tag = "2")]
     pub sentences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EvaluateRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
@@ -5752,7 +4300,9 @@ pub struct InstanceSample {
     pub memory_reserved_bytes: ::core::option::Option<f64>,
 }
 /// One number.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct MetricSample {
     /// cpu (thousandths of a core), memory (bytes), requests (a second), in_flight, latency_p95 (milliseconds), load
     /// (requests a second), or the name of an external target.
@@ -5771,7 +4321,9 @@ pub struct MetricSample {
     #[prost(double, optional, tag = "5")]
     pub recent: ::core::option::Option<f64>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PastWish {
     /// When it was asked for. Required.
     #[prost(message, optional, tag = "1")]
@@ -5780,7 +4332,9 @@ pub struct PastWish {
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PastChange {
     /// When it was changed. Required.
     #[prost(message, optional, tag = "1")]
@@ -5789,7 +4343,9 @@ pub struct PastChange {
     #[prost(sint64, tag = "2")]
     pub by: i64,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BurstState {
     /// When the short window was last above the threshold.
     #[prost(message, optional, tag = "1")]
@@ -5798,7 +4354,9 @@ pub struct BurstState {
     #[prost(uint32, tag = "2")]
     pub most: u32,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DemandSample {
     /// Samples have the same distance from each other. Required.
     #[prost(message, optional, tag = "1")]
@@ -5807,7 +4365,9 @@ pub struct DemandSample {
     #[prost(double, tag = "2")]
     pub instances: f64,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EvaluateResponse {
     /// Instances that there should be.
     #[prost(uint32, tag = "1")]
@@ -5836,7 +4396,9 @@ pub struct EvaluateResponse {
     pub alternatives: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What one metric, or the forecast of it, asks for.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct MetricProposal {
     /// cpu, memory, requests, in_flight, latency_p95, load, or the name of an external target.
     #[prost(string, tag = "1")]
@@ -5875,7 +4437,9 @@ pub struct MetricProposal {
     #[prost(double, tag = "12")]
     pub error_percent: f64,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AppliedLimit {
     /// Activation, Burst, UpWindow, DownWindow, Cooldown, UpRate, DownRate, AtMin or AtMax.
     #[prost(string, tag = "1")]
@@ -6127,22 +4691,7 @@ pub mod autoscale_service_client {
             tonic::Response<super::EvaluateResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AutoscaleService/Evaluate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AutoscaleService", "Evaluate"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Evaluate", request.into_request()).await
         }
         /// Where services with a policy stand, as their leader measures them. NOT_FOUND when the service that is named does not
         /// exist, FAILED_PRECONDITION when it has no policy.
@@ -6153,22 +4702,7 @@ pub mod autoscale_service_client {
             tonic::Response<super::AutoscaleStatusResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AutoscaleService/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AutoscaleService", "Status"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Status", request.into_request()).await
         }
         /// Decisions that changed the number of a service, or lost or found a metric. Any master answers.
         pub async fn list_decisions(
@@ -6178,22 +4712,7 @@ pub mod autoscale_service_client {
             tonic::Response<super::ListDecisionsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AutoscaleService/ListDecisions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AutoscaleService", "ListDecisions"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/ListDecisions", request.into_request()).await
         }
         /// The present decision about a service in sentences, or the last that changed something.
         pub async fn explain(
@@ -6203,22 +4722,7 @@ pub mod autoscale_service_client {
             tonic::Response<super::ExplainAutoscaleResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AutoscaleService/Explain",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AutoscaleService", "Explain"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Explain", request.into_request()).await
         }
     }
 }
@@ -6346,187 +4850,24 @@ pub mod autoscale_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.AutoscaleService/Evaluate" => {
-                    #[allow(non_camel_case_types)]
-                    struct EvaluateSvc<T: AutoscaleService>(pub Arc<T>);
-                    impl<
-                        T: AutoscaleService,
-                    > tonic::server::UnaryService<super::EvaluateRequest>
-                    for EvaluateSvc<T> {
-                        type Response = super::EvaluateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EvaluateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AutoscaleService>::evaluate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EvaluateSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::evaluate(it, req)))
                 }
                 "/skein.v1.AutoscaleService/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: AutoscaleService>(pub Arc<T>);
-                    impl<
-                        T: AutoscaleService,
-                    > tonic::server::UnaryService<super::AutoscaleStatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::AutoscaleStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AutoscaleStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AutoscaleService>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::status(it, req)))
                 }
                 "/skein.v1.AutoscaleService/ListDecisions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListDecisionsSvc<T: AutoscaleService>(pub Arc<T>);
-                    impl<
-                        T: AutoscaleService,
-                    > tonic::server::UnaryService<super::ListDecisionsRequest>
-                    for ListDecisionsSvc<T> {
-                        type Response = super::ListDecisionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListDecisionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AutoscaleService>::list_decisions(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListDecisionsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_decisions(it, req)))
                 }
                 "/skein.v1.AutoscaleService/Explain" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExplainSvc<T: AutoscaleService>(pub Arc<T>);
-                    impl<
-                        T: AutoscaleService,
-                    > tonic::server::UnaryService<super::ExplainAutoscaleRequest>
-                    for ExplainSvc<T> {
-                        type Response = super::ExplainAutoscaleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExplainAutoscaleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AutoscaleService>::explain(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExplainSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -6612,7 +4953,9 @@ pub mod volume_task {
     }
 }
 /// A repository in the format of restic.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VolumeRepository {
     /// An absolute folder that all nodes share, or s3://BUCKET/FOLDER.
     #[prost(string, tag = "1")]
@@ -6624,7 +4967,9 @@ pub struct VolumeRepository {
     #[prost(message, optional, tag = "3")]
     pub s3: ::core::option::Option<S3Access>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct S3Access {
     /// URL of the server; empty = that of AWS.
     #[prost(string, tag = "1")]
@@ -6678,16 +5023,22 @@ pub mod back_up_volumes {
     }
 }
 /// A program that runs in the container.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ContainerProgram {
     /// The program and its arguments.
     #[prost(string, repeated, tag = "1")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PauseContainer {}
 /// Writes a backup into volumes of the node. Existing volumes of the same names are moved aside first.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RestoreVolumes {
     /// Id of the backup.
     #[prost(string, tag = "1")]
@@ -6703,7 +5054,9 @@ pub struct RestoreVolumes {
     pub instance_id: ::prost::alloc::string::String,
 }
 /// Backups of one replica, or all.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListVolumeBackups {
     /// Name of the service; empty = all.
     #[prost(string, tag = "1")]
@@ -6713,7 +5066,9 @@ pub struct ListVolumeBackups {
     pub slot: ::core::option::Option<u32>,
 }
 /// Deletes backups that need not be kept, what interrupted copies of volumes have left, and data that nothing uses.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PruneVolumeBackups {
     /// Name of the service; empty = no backups are deleted.
     #[prost(string, tag = "1")]
@@ -6731,13 +5086,17 @@ pub struct PruneVolumeBackups {
     #[prost(uint32, tag = "5")]
     pub keep_monthly: u32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListNodeVolumes {
     /// Only the volume with this name, whoever created it; empty = all of Skein.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RemoveNodeVolume {
     /// Name of the Docker volume. It must not be in use.
     #[prost(string, tag = "1")]
@@ -6745,7 +5104,9 @@ pub struct RemoveNodeVolume {
 }
 /// Saves the content of a volume in the repository, for RestoreVolumeCopy. This is no backup of a replica: it is not
 /// listed, and a later prune deletes it if DeleteVolumeCopy does not.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SaveVolumeCopy {
     /// Name of the Docker volume.
     #[prost(string, tag = "1")]
@@ -6755,7 +5116,9 @@ pub struct SaveVolumeCopy {
     pub while_used: bool,
 }
 /// Creates a volume with content that SaveVolumeCopy has saved. If it fails, there is no such volume.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RestoreVolumeCopy {
     /// Id of the saved content.
     #[prost(string, tag = "1")]
@@ -6767,14 +5130,18 @@ pub struct RestoreVolumeCopy {
     #[prost(string, tag = "3")]
     pub volume: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteVolumeCopy {
     /// Id of the saved content. A backup of a replica stays.
     #[prost(string, tag = "1")]
     pub backup_id: ::prost::alloc::string::String,
 }
 /// How far a task is.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VolumeProgress {
     /// Content that has been read or written.
     #[prost(uint64, tag = "1")]
@@ -6790,7 +5157,9 @@ pub struct VolumeProgress {
     pub elapsed: ::core::option::Option<::prost_types::Duration>,
 }
 /// What a task that succeeded returns.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VolumeTaskResult {
     /// The new backup of BackUpVolumes or SaveVolumeCopy, or those of ListVolumeBackups, newest first.
     #[prost(message, repeated, tag = "1")]
@@ -6802,7 +5171,9 @@ pub struct VolumeTaskResult {
     #[prost(string, repeated, tag = "3")]
     pub moved_aside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VolumeBackup {
     /// Its id in the repository: 64 hexadecimal digits.
     #[prost(string, tag = "1")]
@@ -6833,7 +5204,9 @@ pub struct VolumeBackup {
     pub took: ::core::option::Option<::prost_types::Duration>,
 }
 /// A volume of a node's container engine.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeVolume {
     /// Unique on the node.
     #[prost(string, tag = "1")]
@@ -6852,7 +5225,9 @@ pub struct NodeVolume {
     pub moved_aside: bool,
 }
 /// A service as the cluster keeps it.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Service {
     /// Chosen by the cluster.
     #[prost(string, tag = "1")]
@@ -6940,7 +5315,9 @@ pub struct Rollout {
 }
 /// Derived from the instances at the moment of the answer. A change of it alone is no change of the service; WatchServices
 /// sends it with include_status.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServiceStatus {
     /// Instances there should be.
     #[prost(uint32, tag = "1")]
@@ -7126,7 +5503,9 @@ pub mod backup_policy {
     }
 }
 /// When a replica goes on with its last backup on another node.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeLossRestore {
     /// How long its node must have been down; absent = 10 minutes.
     #[prost(message, optional, tag = "1")]
@@ -7136,7 +5515,9 @@ pub struct NodeLossRestore {
     pub max_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The backups that are kept: at least one number is more than 0.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BackupKeep {
     /// The newest ones.
     #[prost(uint32, tag = "1")]
@@ -7152,7 +5533,9 @@ pub struct BackupKeep {
     pub monthly: u32,
 }
 /// Programs that run in the container.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BackupDump {
     /// Its output is the backup. Required.
     #[prost(string, repeated, tag = "1")]
@@ -7161,12 +5544,16 @@ pub struct BackupDump {
     #[prost(string, repeated, tag = "2")]
     pub load: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StopInstance {}
 /// One share of a port that every node's balancer listens on. Of the routes that a request matches the one with the most
 /// specific host takes it, then the one with the longest path. No two services may have the same; a port that is
 /// published cannot be shared.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Route {
     /// shop.example, *.example (any name below it), empty = every host. In lower case, without a port.
     #[prost(string, tag = "1")]
@@ -7188,7 +5575,9 @@ pub struct Route {
     pub request_timeout: ::core::option::Option<::prost_types::Duration>,
 }
 /// TLS of a route. The host chooses the certificate (SNI); without a matching name the first one is shown.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RouteTls {
     /// A config: the certificate in PEM, then those between it and a root. Required.
     #[prost(message, optional, tag = "1")]
@@ -7201,7 +5590,9 @@ pub struct RouteTls {
     pub redirect_from: u32,
 }
 /// A config that something names.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ConfigRef {
     /// It must exist, and cannot be deleted while a service names it.
     #[prost(string, tag = "1")]
@@ -7242,7 +5633,9 @@ pub struct Schedule {
     pub keep_failed: ::core::option::Option<u32>,
 }
 /// Where the schedule of a job stands.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ScheduleStatus {
     /// The next time it is due; absent while it is suspended.
     #[prost(message, optional, tag = "1")]
@@ -7296,17 +5689,23 @@ pub struct UpdatePolicy {
     pub auto_promote: bool,
 }
 /// A number of slots anywhere.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReplicatedMode {
     /// Absent = 1; 0 is a service at rest.
     #[prost(uint32, optional, tag = "1")]
     pub replicas: ::core::option::Option<u32>,
 }
 /// One instance on every node that passes the filters.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GlobalMode {}
 /// A number of slots, each run until it ends with exit code 0.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JobMode {
     /// Absent = 1; at least 1.
     #[prost(uint32, optional, tag = "1")]
@@ -7316,10 +5715,14 @@ pub struct JobMode {
     pub parallelism: u32,
 }
 /// Run to completion once on every node that passes the filters.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GlobalJobMode {}
 /// When a job ends otherwise than by completing, and when it is forgotten.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JobPolicy {
     /// More failures than this, restarts in place included, and the job has failed; absent = 6.
     #[prost(uint32, optional, tag = "1")]
@@ -7461,7 +5864,9 @@ pub struct ContainerSpec {
     pub removed_environment: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One of Docker's log drivers. What it keeps for itself is what logs are read from: with `none` there is nothing to read.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Logging {
     /// Empty = json-file.
     #[prost(string, tag = "1")]
@@ -7475,7 +5880,9 @@ pub struct Logging {
 }
 /// What the agent asks of a container while it runs. An instance is Ready when startup has passed, readiness passes, and
 /// Docker's health check (if there is one) does.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Probes {
     /// Passes once; until then the others wait. Failing for good ends the attempt: restarted by policy.
     #[prost(message, optional, tag = "1")]
@@ -7532,7 +5939,9 @@ pub mod probe {
     }
 }
 /// GET; 200 to 399 passes, redirects are not followed.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct HttpProbe {
     /// Of the container. Required.
     #[prost(uint32, tag = "1")]
@@ -7548,14 +5957,18 @@ pub struct HttpProbe {
     >,
 }
 /// A connection can be opened.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TcpProbe {
     /// Of the container. Required.
     #[prost(uint32, tag = "1")]
     pub port: u32,
 }
 /// grpc.health.v1.Health/Check answers SERVING.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GrpcProbe {
     /// Of the container. Required.
     #[prost(uint32, tag = "1")]
@@ -7565,7 +5978,9 @@ pub struct GrpcProbe {
     pub service: ::prost::alloc::string::String,
 }
 /// A config in the container: a file that can only be read.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ConfigMount {
     /// Name of the config. It must exist, and cannot be deleted while a service names it.
     #[prost(string, tag = "1")]
@@ -7593,7 +6008,9 @@ pub struct ConfigMount {
     pub secret: bool,
 }
 /// A limit of the container's processes, setrlimit(2).
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Ulimit {
     /// nofile, nproc, core, ...
     #[prost(string, tag = "1")]
@@ -7625,7 +6042,9 @@ pub struct Mount {
     pub options: ::core::option::Option<MountOptions>,
 }
 /// What only one kind of mount has.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct MountOptions {
     /// Bind: private, rprivate, shared, rshared, slave or rslave; empty = rprivate.
     #[prost(string, tag = "1")]
@@ -7697,14 +6116,18 @@ pub mod healthcheck {
     }
 }
 /// A program with arguments.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CommandLine {
     /// At least the program.
     #[prost(string, repeated, tag = "1")]
     pub words: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What the scheduler sets aside and what the kernel enforces.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ResourceRequirements {
     /// Set aside on the node.
     #[prost(message, optional, tag = "1")]
@@ -7756,7 +6179,9 @@ pub struct PortSpec {
     #[prost(enumeration = "PublishMode", tag = "4")]
     pub mode: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateServiceRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
@@ -7769,7 +6194,9 @@ pub struct CreateServiceRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateServiceResponse {
     /// As created; without id when validate_only.
     #[prost(message, optional, tag = "1")]
@@ -7787,7 +6214,9 @@ pub struct GetServiceRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetServiceResponse {
     /// As it is now.
     #[prost(message, optional, tag = "1")]
@@ -7814,7 +6243,9 @@ pub struct ListServicesRequest {
     #[prost(string, tag = "20")]
     pub runs_of: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListServicesResponse {
     /// In the order of their ids.
     #[prost(message, repeated, tag = "1")]
@@ -7826,7 +6257,9 @@ pub struct ListServicesResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateServiceRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -7850,7 +6283,9 @@ pub struct UpdateServiceRequest {
     #[prost(message, optional, tag = "6")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateServiceResponse {
     /// As it is now, or would be with validate_only.
     #[prost(message, optional, tag = "1")]
@@ -7859,7 +6294,9 @@ pub struct UpdateServiceResponse {
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ApplyServiceRequest {
     /// Required; its name decides between create and update.
     #[prost(message, optional, tag = "1")]
@@ -7887,7 +6324,9 @@ pub struct ApplyServiceResponse {
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ScaleServiceRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -7906,7 +6345,9 @@ pub struct ScaleServiceRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ScaleServiceResponse {
     /// As it is now, or would be with validate_only.
     #[prost(message, optional, tag = "1")]
@@ -7934,13 +6375,17 @@ pub struct ControlRolloutRequest {
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ControlRolloutResponse {
     /// As it is now, or would be with validate_only.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RunJobRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -7956,7 +6401,9 @@ pub struct RunJobRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RunJobResponse {
     /// The run: of a job with a schedule a service of its own, else the job itself.
     #[prost(message, optional, tag = "1")]
@@ -7981,7 +6428,9 @@ pub struct ControlScheduleRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ControlScheduleResponse {
     /// As it is now, or would be with validate_only.
     #[prost(message, optional, tag = "1")]
@@ -7996,14 +6445,18 @@ pub struct ListServiceGenerationsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListServiceGenerationsResponse {
     /// The present one first, then the kept ones, newest first; at most 11.
     #[prost(message, repeated, tag = "1")]
     pub generations: ::prost::alloc::vec::Vec<ServiceGeneration>,
 }
 /// A spec that a service has or had.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServiceGeneration {
     /// Version of the spec; ControlRollout can go back to it.
     #[prost(uint64, tag = "1")]
@@ -8015,7 +6468,9 @@ pub struct ServiceGeneration {
     #[prost(uint32, tag = "3")]
     pub instances: u32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteServiceRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -8031,13 +6486,17 @@ pub struct DeleteServiceRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteServiceResponse {
     /// With deleting set.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchServicesRequest {
     /// Resume after this revision; 0 = begin with a snapshot.
     #[prost(uint64, tag = "1")]
@@ -8083,7 +6542,9 @@ pub mod watch_services_response {
     }
 }
 /// All services changed by one revision.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServiceChanges {
     /// Resume after this one.
     #[prost(uint64, tag = "1")]
@@ -8101,7 +6562,9 @@ pub struct ServiceChange {
     #[prost(message, optional, tag = "2")]
     pub service: ::core::option::Option<Service>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PlanServicesRequest {
     /// As ApplyService would get them.
     #[prost(message, repeated, tag = "1")]
@@ -8113,7 +6576,9 @@ pub struct PlanServicesRequest {
     #[prost(string, tag = "3")]
     pub plan_etag: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PlanServicesResponse {
     /// Slots that change, in this order: created, replaced, preempted, removed, pending.
     #[prost(message, repeated, tag = "1")]
@@ -8867,22 +7332,7 @@ pub mod service_service_client {
             tonic::Response<super::CreateServiceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/CreateService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "CreateService"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/CreateService", request.into_request()).await
         }
         /// One service by id or name. NOT_FOUND when there is none.
         pub async fn get_service(
@@ -8892,22 +7342,7 @@ pub mod service_service_client {
             tonic::Response<super::GetServiceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/GetService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "GetService"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/GetService", request.into_request()).await
         }
         /// Services in order of id.
         pub async fn list_services(
@@ -8917,22 +7352,7 @@ pub mod service_service_client {
             tonic::Response<super::ListServicesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/ListServices",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "ListServices"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ListServices", request.into_request()).await
         }
         /// Replaces the spec of an existing service, or with update_mask some of its fields; its name and mode kind cannot
         /// change. An equal spec changes nothing.
@@ -8943,22 +7363,7 @@ pub mod service_service_client {
             tonic::Response<super::UpdateServiceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/UpdateService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "UpdateService"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/UpdateService", request.into_request()).await
         }
         /// Creates the service named in the spec, or updates it when it exists.
         pub async fn apply_service(
@@ -8968,22 +7373,7 @@ pub mod service_service_client {
             tonic::Response<super::ApplyServiceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/ApplyService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "ApplyService"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ApplyService", request.into_request()).await
         }
         /// What applying these specs, and removing those services, would do to instances everywhere: the real planner and
         /// scheduler on a copy of the state. Changes nothing.
@@ -8994,22 +7384,7 @@ pub mod service_service_client {
             tonic::Response<super::PlanServicesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/PlanServices",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "PlanServices"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/PlanServices", request.into_request()).await
         }
         /// Sets the number of replicas. FAILED_PRECONDITION for a global service.
         pub async fn scale_service(
@@ -9019,22 +7394,7 @@ pub mod service_service_client {
             tonic::Response<super::ScaleServiceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/ScaleService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "ScaleService"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ScaleService", request.into_request()).await
         }
         /// Stops all instances gracefully, then forgets the service. Answers at once; watch or get to see it gone.
         pub async fn delete_service(
@@ -9044,22 +7404,7 @@ pub mod service_service_client {
             tonic::Response<super::DeleteServiceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/DeleteService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "DeleteService"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/DeleteService", request.into_request()).await
         }
         /// A user's word on the rollout of the service: pause, resume, promote, go back. FAILED_PRECONDITION when there is
         /// no rollout under way, or nothing to go back to.
@@ -9070,22 +7415,7 @@ pub mod service_service_client {
             tonic::Response<super::ControlRolloutResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/ControlRollout",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "ControlRollout"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ControlRollout", request.into_request()).await
         }
         /// The specs that can be gone back to, newest first, and the present one before them.
         pub async fn list_service_generations(
@@ -9095,24 +7425,7 @@ pub mod service_service_client {
             tonic::Response<super::ListServiceGenerationsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/ListServiceGenerations",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("skein.v1.ServiceService", "ListServiceGenerations"),
-                );
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ListServiceGenerations", request.into_request()).await
         }
         /// Runs a job now, whatever its schedule and concurrency policy say; a job without a schedule is run anew.
         /// FAILED_PRECONDITION when that one still runs, or the service is no job.
@@ -9120,22 +7433,7 @@ pub mod service_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RunJobRequest>,
         ) -> std::result::Result<tonic::Response<super::RunJobResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/RunJob",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "RunJob"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/RunJob", request.into_request()).await
         }
         /// Suspends or resumes the schedule of a job. Runs under way go on; times that pass meanwhile are not made up for.
         pub async fn control_schedule(
@@ -9145,22 +7443,7 @@ pub mod service_service_client {
             tonic::Response<super::ControlScheduleResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ServiceService/ControlSchedule",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ServiceService", "ControlSchedule"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ControlSchedule", request.into_request()).await
         }
         /// Services as they change; the protocol is in api.proto.
         pub async fn watch_services(
@@ -9390,552 +7673,48 @@ pub mod service_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.ServiceService/CreateService" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateServiceSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::CreateServiceRequest>
-                    for CreateServiceSvc<T> {
-                        type Response = super::CreateServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::create_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateServiceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_service(it, req)))
                 }
                 "/skein.v1.ServiceService/GetService" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetServiceSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::GetServiceRequest>
-                    for GetServiceSvc<T> {
-                        type Response = super::GetServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::get_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetServiceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_service(it, req)))
                 }
                 "/skein.v1.ServiceService/ListServices" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListServicesSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::ListServicesRequest>
-                    for ListServicesSvc<T> {
-                        type Response = super::ListServicesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListServicesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::list_services(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListServicesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_services(it, req)))
                 }
                 "/skein.v1.ServiceService/UpdateService" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateServiceSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::UpdateServiceRequest>
-                    for UpdateServiceSvc<T> {
-                        type Response = super::UpdateServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::update_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateServiceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_service(it, req)))
                 }
                 "/skein.v1.ServiceService/ApplyService" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplyServiceSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::ApplyServiceRequest>
-                    for ApplyServiceSvc<T> {
-                        type Response = super::ApplyServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ApplyServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::apply_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplyServiceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::apply_service(it, req)))
                 }
                 "/skein.v1.ServiceService/PlanServices" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanServicesSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::PlanServicesRequest>
-                    for PlanServicesSvc<T> {
-                        type Response = super::PlanServicesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanServicesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::plan_services(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanServicesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::plan_services(it, req)))
                 }
                 "/skein.v1.ServiceService/ScaleService" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScaleServiceSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::ScaleServiceRequest>
-                    for ScaleServiceSvc<T> {
-                        type Response = super::ScaleServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScaleServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::scale_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScaleServiceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::scale_service(it, req)))
                 }
                 "/skein.v1.ServiceService/DeleteService" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteServiceSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::DeleteServiceRequest>
-                    for DeleteServiceSvc<T> {
-                        type Response = super::DeleteServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::delete_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteServiceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_service(it, req)))
                 }
                 "/skein.v1.ServiceService/ControlRollout" => {
-                    #[allow(non_camel_case_types)]
-                    struct ControlRolloutSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::ControlRolloutRequest>
-                    for ControlRolloutSvc<T> {
-                        type Response = super::ControlRolloutResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ControlRolloutRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::control_rollout(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ControlRolloutSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::control_rollout(it, req)))
                 }
                 "/skein.v1.ServiceService/ListServiceGenerations" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListServiceGenerationsSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::ListServiceGenerationsRequest>
-                    for ListServiceGenerationsSvc<T> {
-                        type Response = super::ListServiceGenerationsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListServiceGenerationsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::list_service_generations(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListServiceGenerationsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_service_generations(it, req)))
                 }
                 "/skein.v1.ServiceService/RunJob" => {
-                    #[allow(non_camel_case_types)]
-                    struct RunJobSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::RunJobRequest>
-                    for RunJobSvc<T> {
-                        type Response = super::RunJobResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RunJobRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::run_job(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RunJobSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::run_job(it, req)))
                 }
                 "/skein.v1.ServiceService/ControlSchedule" => {
-                    #[allow(non_camel_case_types)]
-                    struct ControlScheduleSvc<T: ServiceService>(pub Arc<T>);
-                    impl<
-                        T: ServiceService,
-                    > tonic::server::UnaryService<super::ControlScheduleRequest>
-                    for ControlScheduleSvc<T> {
-                        type Response = super::ControlScheduleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ControlScheduleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ServiceService>::control_schedule(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ControlScheduleSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::control_schedule(it, req)))
                 }
                 "/skein.v1.ServiceService/WatchServices" => {
                     #[allow(non_camel_case_types)]
@@ -10024,7 +7803,9 @@ pub mod service_service_server {
     }
 }
 /// Where requests may go, told to a node's balancer by the leader on the Session.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EndpointsUpdate {
     /// The leader's term; the agent ignores messages with a lower one than it has obeyed.
     #[prost(uint64, tag = "1")]
@@ -10049,7 +7830,9 @@ pub struct EndpointsUpdate {
     pub more: bool,
 }
 /// One service for the balancers.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServiceEndpoints {
     /// Id of the service.
     #[prost(string, tag = "1")]
@@ -10093,7 +7876,9 @@ pub struct BalancedPort {
     pub endpoints: ::prost::alloc::vec::Vec<BalancedEndpoint>,
 }
 /// One ready instance.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BalancedEndpoint {
     /// Id of the instance.
     #[prost(string, tag = "1")]
@@ -10115,7 +7900,9 @@ pub struct BalancedEndpoint {
     pub zone: ::prost::alloc::string::String,
 }
 /// The balancer goes by this now; sent again whenever it is otherwise.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EndpointsApplied {
     /// Of the last EndpointsUpdate.
     #[prost(uint64, tag = "1")]
@@ -10168,7 +7955,9 @@ pub struct ExplainResponse {
     pub best: ::prost::alloc::vec::Vec<NodeScore>,
 }
 /// One filter.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FilterExplanation {
     /// For example `insufficient memory`.
     #[prost(string, tag = "1")]
@@ -10182,7 +7971,9 @@ pub struct FilterExplanation {
 }
 /// A node and what it is compared by: recent_failures, then score, image_missing, busy_percent, instances, and the
 /// lower id in the end. The terms of the score as they enter the sum, larger is better.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeScore {
     /// Id of the node.
     #[prost(string, tag = "1")]
@@ -10313,7 +8104,9 @@ pub struct Observed {
     pub warns: bool,
 }
 /// Restarts of one instance on its node.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Restarts {
     /// Since the instance began.
     #[prost(uint32, tag = "1")]
@@ -10376,7 +8169,9 @@ pub struct GetInstanceRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetInstanceResponse {
     /// As it is now.
     #[prost(message, optional, tag = "1")]
@@ -10400,7 +8195,9 @@ pub struct ListInstancesRequest {
     #[prost(enumeration = "Consistency", tag = "5")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListInstancesResponse {
     /// In the order of their ids.
     #[prost(message, repeated, tag = "1")]
@@ -10412,7 +8209,9 @@ pub struct ListInstancesResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchInstancesRequest {
     /// Resume after this revision; 0 = begin with a snapshot.
     #[prost(uint64, tag = "1")]
@@ -10450,7 +8249,9 @@ pub mod watch_instances_response {
     }
 }
 /// All instances changed by one revision.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct InstanceChanges {
     /// Resume after this one.
     #[prost(uint64, tag = "1")]
@@ -10552,7 +8353,9 @@ pub mod exec_request {
         Resize(super::TerminalSize),
     }
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StdinEnd {}
 /// What to run, and where.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10612,7 +8415,9 @@ pub mod exec_start {
     }
 }
 /// The main process of a container.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct MainProcess {
     /// It has a terminal, so stdout and stderr come as one.
     #[prost(bool, tag = "1")]
@@ -10621,7 +8426,9 @@ pub struct MainProcess {
     #[prost(bool, tag = "2")]
     pub stdin: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TerminalSize {
     /// Width in characters.
     #[prost(uint32, tag = "1")]
@@ -10657,7 +8464,9 @@ pub mod exec_response {
     }
 }
 /// The command runs.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExecStarted {
     /// Id of the instance where the command runs.
     #[prost(string, tag = "1")]
@@ -10676,7 +8485,9 @@ pub struct ExecStarted {
     pub main_process: ::core::option::Option<MainProcess>,
 }
 /// What a path of a container leads to.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ContainerPath {
     /// False if nothing has this name yet.
     #[prost(bool, tag = "1")]
@@ -10689,7 +8500,9 @@ pub struct ContainerPath {
     pub name: ::prost::alloc::string::String,
 }
 /// The command has ended, and everything it wrote has been sent.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExecExit {
     /// Exit code of the command, as the container engine reports it; 128 + N when signal N ended it.
     #[prost(int32, tag = "1")]
@@ -10704,7 +8517,9 @@ pub struct ListInstanceEventsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListInstanceEventsResponse {
     /// The oldest first, at most 16.
     #[prost(message, repeated, tag = "1")]
@@ -10967,22 +8782,7 @@ pub mod instance_service_client {
             tonic::Response<super::GetInstanceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.InstanceService/GetInstance",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.InstanceService", "GetInstance"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/GetInstance", request.into_request()).await
         }
         /// Instances in order of id.
         pub async fn list_instances(
@@ -10992,22 +8792,7 @@ pub mod instance_service_client {
             tonic::Response<super::ListInstancesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.InstanceService/ListInstances",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.InstanceService", "ListInstances"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/ListInstances", request.into_request()).await
         }
         /// Instances as they change; the protocol is in api.proto.
         pub async fn watch_instances(
@@ -11043,24 +8828,7 @@ pub mod instance_service_client {
             tonic::Response<super::ListInstanceEventsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.InstanceService/ListInstanceEvents",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("skein.v1.InstanceService", "ListInstanceEvents"),
-                );
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/ListInstanceEvents", request.into_request()).await
         }
         /// How the scheduler sees the nodes for an instance: filters with the nodes each removed, scores term by term.
         pub async fn explain(
@@ -11070,22 +8838,7 @@ pub mod instance_service_client {
             tonic::Response<super::ExplainResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.InstanceService/Explain",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.InstanceService", "Explain"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/Explain", request.into_request()).await
         }
         /// Output of one instance or of all instances of a service, from the nodes they run on.
         /// Lines of one instance keep their order; between instances there is none.
@@ -11309,97 +9062,18 @@ pub mod instance_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.InstanceService/GetInstance" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetInstanceSvc<T: InstanceService>(pub Arc<T>);
-                    impl<
-                        T: InstanceService,
-                    > tonic::server::UnaryService<super::GetInstanceRequest>
-                    for GetInstanceSvc<T> {
-                        type Response = super::GetInstanceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetInstanceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as InstanceService>::get_instance(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetInstanceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_instance(it, req)))
                 }
                 "/skein.v1.InstanceService/ListInstances" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListInstancesSvc<T: InstanceService>(pub Arc<T>);
-                    impl<
-                        T: InstanceService,
-                    > tonic::server::UnaryService<super::ListInstancesRequest>
-                    for ListInstancesSvc<T> {
-                        type Response = super::ListInstancesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListInstancesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as InstanceService>::list_instances(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListInstancesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_instances(it, req)))
                 }
                 "/skein.v1.InstanceService/WatchInstances" => {
                     #[allow(non_camel_case_types)]
@@ -11449,98 +9123,10 @@ pub mod instance_service_server {
                     Box::pin(fut)
                 }
                 "/skein.v1.InstanceService/ListInstanceEvents" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListInstanceEventsSvc<T: InstanceService>(pub Arc<T>);
-                    impl<
-                        T: InstanceService,
-                    > tonic::server::UnaryService<super::ListInstanceEventsRequest>
-                    for ListInstanceEventsSvc<T> {
-                        type Response = super::ListInstanceEventsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListInstanceEventsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as InstanceService>::list_instance_events(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListInstanceEventsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_instance_events(it, req)))
                 }
                 "/skein.v1.InstanceService/Explain" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExplainSvc<T: InstanceService>(pub Arc<T>);
-                    impl<
-                        T: InstanceService,
-                    > tonic::server::UnaryService<super::ExplainRequest>
-                    for ExplainSvc<T> {
-                        type Response = super::ExplainResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExplainRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as InstanceService>::explain(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExplainSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain(it, req)))
                 }
                 "/skein.v1.InstanceService/StreamLogs" => {
                     #[allow(non_camel_case_types)]
@@ -11674,7 +9260,9 @@ pub mod instance_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetBalanceRequest {
     /// Id or name; empty = all services with ports.
     #[prost(string, tag = "1")]
@@ -11686,7 +9274,9 @@ pub struct GetBalanceRequest {
     #[prost(bool, tag = "3")]
     pub by_node: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetBalanceResponse {
     /// In order of service, port and node.
     #[prost(message, repeated, tag = "1")]
@@ -11736,7 +9326,9 @@ pub struct PortBalance {
     pub protocol: i32,
 }
 /// One instance behind a port.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EndpointBalance {
     /// Id of the instance.
     #[prost(string, tag = "1")]
@@ -11782,7 +9374,9 @@ pub struct EndpointBalance {
     pub out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What the balancer of one node did since its last report. What a report does not name had nothing: zero, not unknown.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LoadReport {
     /// When it was made, by the node's clock.
     #[prost(message, optional, tag = "1")]
@@ -11817,7 +9411,9 @@ pub struct PortLoad {
     pub protocol: i32,
 }
 /// What belongs to no instance.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FrontLoad {
     /// Requests that wait for an instance now.
     #[prost(uint32, tag = "1")]
@@ -11833,7 +9429,9 @@ pub struct FrontLoad {
     pub connected: u32,
 }
 /// What one node had with one instance.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct InstanceLoad {
     /// Id of the instance.
     #[prost(string, tag = "1")]
@@ -11849,7 +9447,9 @@ pub struct InstanceLoad {
     pub counts: ::core::option::Option<LoadCounts>,
 }
 /// What happened in a time.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LoadCounts {
     /// Tries sent its way, also those that did not reach it.
     #[prost(uint64, tag = "1")]
@@ -11894,7 +9494,9 @@ pub struct LoadCounts {
 /// How often it took how long, from the choice of the instance to the head of its answer (mode tcp: to the connection).
 /// Bucket b of the first eight begins at b µs; others at ((b mod 8) + 8) << (b / 8 - 1) µs, so eight to a doubling. There
 /// are 200; the last ones count also what took longer.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Latencies {
     /// Numbers of the buckets that are not empty, in ascending order.
     #[prost(uint32, repeated, tag = "1")]
@@ -12045,22 +9647,7 @@ pub mod balance_service_client {
             tonic::Response<super::GetBalanceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.BalanceService/GetBalance",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.BalanceService", "GetBalance"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.BalanceService/GetBalance", request.into_request()).await
         }
     }
 }
@@ -12161,51 +9748,15 @@ pub mod balance_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.BalanceService/GetBalance" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetBalanceSvc<T: BalanceService>(pub Arc<T>);
-                    impl<
-                        T: BalanceService,
-                    > tonic::server::UnaryService<super::GetBalanceRequest>
-                    for GetBalanceSvc<T> {
-                        type Response = super::GetBalanceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetBalanceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as BalanceService>::get_balance(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetBalanceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_balance(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -12248,7 +9799,9 @@ pub mod balance_service_server {
     }
 }
 /// One sample of a machine.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct HostUsage {
     /// When it was measured, by the node's clock.
     #[prost(message, optional, tag = "1")]
@@ -12297,7 +9850,9 @@ pub struct HostUsage {
     pub pressure: ::core::option::Option<Pressure>,
 }
 /// Thousandths of the time since the sample before in which at least one process waited for want of the resource.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Pressure {
     /// For the CPU.
     #[prost(uint32, optional, tag = "1")]
@@ -12310,7 +9865,9 @@ pub struct Pressure {
     pub io_permille: ::core::option::Option<u32>,
 }
 /// One sample of an instance's container.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct InstanceUsage {
     /// Id of the instance.
     #[prost(string, tag = "1")]
@@ -12349,7 +9906,9 @@ pub struct InstanceUsage {
     #[prost(message, optional, tag = "12")]
     pub pressure: ::core::option::Option<Pressure>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeUsage {
     /// Id of the node.
     #[prost(string, tag = "1")]
@@ -12361,27 +9920,37 @@ pub struct NodeUsage {
     #[prost(message, optional, tag = "3")]
     pub usage: ::core::option::Option<HostUsage>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListNodeUsageRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListNodeUsageResponse {
     /// Nodes without a sample are left out.
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<NodeUsage>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListInstanceUsageRequest {
     /// Only of this service (id or name); empty = all.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListInstanceUsageResponse {
     /// Instances without a sample are left out.
     #[prost(message, repeated, tag = "1")]
     pub instances: ::prost::alloc::vec::Vec<InstanceUsage>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServiceUsage {
     /// Id of the service.
     #[prost(string, tag = "1")]
@@ -12403,7 +9972,9 @@ pub struct ServiceUsage {
     pub traffic: ::core::option::Option<ServiceTraffic>,
 }
 /// What balancers measured in the last seconds.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServiceTraffic {
     /// Requests asked for in a second, those that were refused or wait included.
     #[prost(double, tag = "1")]
@@ -12424,9 +9995,13 @@ pub struct ServiceTraffic {
     #[prost(message, optional, tag = "6")]
     pub p95: ::core::option::Option<::prost_types::Duration>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListServiceUsageRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListServiceUsageResponse {
     /// In the order of names; without runs of jobs that are over.
     #[prost(message, repeated, tag = "1")]
@@ -12522,22 +10097,7 @@ pub mod usage_service_client {
             tonic::Response<super::ListNodeUsageResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.UsageService/ListNodeUsage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.UsageService", "ListNodeUsage"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListNodeUsage", request.into_request()).await
         }
         /// The newest sample of every running instance that has one.
         pub async fn list_instance_usage(
@@ -12547,22 +10107,7 @@ pub mod usage_service_client {
             tonic::Response<super::ListInstanceUsageResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.UsageService/ListInstanceUsage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.UsageService", "ListInstanceUsage"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListInstanceUsage", request.into_request()).await
         }
         /// What each service uses and is asked for, over all its instances and all balancers.
         pub async fn list_service_usage(
@@ -12572,22 +10117,7 @@ pub mod usage_service_client {
             tonic::Response<super::ListServiceUsageResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.UsageService/ListServiceUsage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.UsageService", "ListServiceUsage"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListServiceUsage", request.into_request()).await
         }
     }
 }
@@ -12706,143 +10236,21 @@ pub mod usage_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.UsageService/ListNodeUsage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNodeUsageSvc<T: UsageService>(pub Arc<T>);
-                    impl<
-                        T: UsageService,
-                    > tonic::server::UnaryService<super::ListNodeUsageRequest>
-                    for ListNodeUsageSvc<T> {
-                        type Response = super::ListNodeUsageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNodeUsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as UsageService>::list_node_usage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNodeUsageSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_node_usage(it, req)))
                 }
                 "/skein.v1.UsageService/ListInstanceUsage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListInstanceUsageSvc<T: UsageService>(pub Arc<T>);
-                    impl<
-                        T: UsageService,
-                    > tonic::server::UnaryService<super::ListInstanceUsageRequest>
-                    for ListInstanceUsageSvc<T> {
-                        type Response = super::ListInstanceUsageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListInstanceUsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as UsageService>::list_instance_usage(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListInstanceUsageSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_instance_usage(it, req)))
                 }
                 "/skein.v1.UsageService/ListServiceUsage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListServiceUsageSvc<T: UsageService>(pub Arc<T>);
-                    impl<
-                        T: UsageService,
-                    > tonic::server::UnaryService<super::ListServiceUsageRequest>
-                    for ListServiceUsageSvc<T> {
-                        type Response = super::ListServiceUsageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListServiceUsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as UsageService>::list_service_usage(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListServiceUsageSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_service_usage(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -12960,7 +10368,9 @@ pub mod session_response {
     }
 }
 /// First message of an agent.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Hello {
     /// Always 1, because masters of version 0.1 accept nothing else. Later masters look at newest_protocol first.
     #[prost(uint32, tag = "1")]
@@ -13005,7 +10415,9 @@ pub struct Hello {
     pub newest_protocol: u32,
 }
 /// What the labels of a container say of whose it is.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ContainerOwner {
     /// Id of the cluster that made the container.
     #[prost(string, tag = "1")]
@@ -13015,7 +10427,9 @@ pub struct ContainerOwner {
     pub node_id: ::prost::alloc::string::String,
 }
 /// First answer of the leader.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Welcome {
     /// The agent keeps it, and refuses other clusters from then on.
     #[prost(string, tag = "1")]
@@ -13063,7 +10477,9 @@ pub struct Monitoring {
     #[prost(message, repeated, tag = "3")]
     pub services: ::prost::alloc::vec::Vec<ServiceMonitoring>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServiceMonitoring {
     /// Id of the service.
     #[prost(string, tag = "1")]
@@ -13073,7 +10489,9 @@ pub struct ServiceMonitoring {
     pub interval: ::core::option::Option<::prost_types::Duration>,
 }
 /// The asked master does not lead.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Redirect {
     /// API address of the leader; empty when none is known.
     #[prost(string, tag = "1")]
@@ -13083,7 +10501,9 @@ pub struct Redirect {
     pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Sent every heartbeat_interval.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Heartbeat {
     /// Absent when nothing new was measured.
     #[prost(message, optional, tag = "1")]
@@ -13099,13 +10519,17 @@ pub struct Heartbeat {
     pub engine_silent: bool,
 }
 /// What was measured in the last minutes, oldest first: told once to each new leader, soon after the Welcome.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UsageHistory {
     /// The oldest first.
     #[prost(message, repeated, tag = "1")]
     pub moments: ::prost::alloc::vec::Vec<UsageMoment>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UsageMoment {
     /// The machine; absent when it was not measured then.
     #[prost(message, optional, tag = "1")]
@@ -13115,14 +10539,18 @@ pub struct UsageMoment {
     pub instances: ::prost::alloc::vec::Vec<InstanceUsage>,
 }
 /// The leader is there.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct HeartbeatAnswer {
     /// The leader's term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
 }
 /// News of some instances.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Report {
     /// Each instance at most once.
     #[prost(message, repeated, tag = "1")]
@@ -13150,17 +10578,23 @@ pub mod instance_report {
     }
 }
 /// The instance left no trace on the node.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Gone {}
 /// The agent lost the thread; the master answers with a full AssignmentSet.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Resync {
     /// For the master's log.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
 }
 /// Everything the node shall hold. What is not in it is removed.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AssignmentSet {
     /// The leader's term; the agent ignores messages with a lower one than it has obeyed.
     #[prost(uint64, tag = "1")]
@@ -13177,7 +10611,9 @@ pub struct AssignmentSet {
     pub more: bool,
 }
 /// What changed since the generation before.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AssignmentDelta {
     /// As in AssignmentSet.
     #[prost(uint64, tag = "1")]
@@ -13251,7 +10687,9 @@ pub struct Assignment {
     pub is_named: bool,
 }
 /// What an agent once reported of an attempt.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Known {
     /// It has been Ready.
     #[prost(bool, tag = "1")]
@@ -13264,7 +10702,9 @@ pub struct Known {
     pub restarts: ::core::option::Option<Restarts>,
 }
 /// Asks the agent to open PushLogs with this stream id.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StartLogs {
     /// Chosen by the master; PushLogs names it.
     #[prost(string, tag = "1")]
@@ -13285,7 +10725,9 @@ pub struct StartLogs {
     #[prost(bool, tag = "6")]
     pub previous: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PushLogsRequest {
     /// On the first message; later ones may leave it out.
     #[prost(string, tag = "1")]
@@ -13312,10 +10754,14 @@ pub struct LogLine {
     #[prost(bytes = "bytes", tag = "3")]
     pub line: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PushLogsResponse {}
 /// Asks the agent to open ServeExec with this stream id.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StartExec {
     /// Chosen by the master; ServeExec names it.
     #[prost(string, tag = "1")]
@@ -13324,7 +10770,9 @@ pub struct StartExec {
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServeExecRequest {
     /// On the first message only.
     #[prost(string, tag = "1")]
@@ -13339,20 +10787,26 @@ pub struct ServeExecRequest {
     #[prost(bool, tag = "4")]
     pub can_connect: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServeExecResponse {
     /// What the caller sent, unchanged.
     #[prost(message, optional, tag = "1")]
     pub request: ::core::option::Option<ExecRequest>,
 }
 /// Asks the agent to open ServeVolumeTask with this stream id.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StartVolumeTask {
     /// Chosen by the master; ServeVolumeTask names it.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServeVolumeTaskRequest {
     /// On the first message only.
     #[prost(string, tag = "1")]
@@ -13370,13 +10824,17 @@ pub struct ServeVolumeTaskRequest {
     #[prost(bool, tag = "5")]
     pub unchanged: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ServeVolumeTaskResponse {
     /// The only message.
     #[prost(message, optional, tag = "1")]
     pub task: ::core::option::Option<VolumeTask>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FetchConfigRequest {
     /// Id of the node that asks.
     #[prost(string, tag = "1")]
@@ -13395,7 +10853,9 @@ pub struct FetchConfigRequest {
     #[prost(string, tag = "5")]
     pub registry_login_for: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FetchConfigResponse {
     /// At most 1,000 KiB, more when placeholders were filled in. Of a login: NAME:PASSWORD.
     #[prost(bytes = "bytes", tag = "1")]
@@ -13545,22 +11005,7 @@ pub mod agent_service_client {
             tonic::Response<super::FetchConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AgentService/FetchConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AgentService", "FetchConfig"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AgentService/FetchConfig", request.into_request()).await
         }
         /// A command in one instance, asked for by StartExec on the session; opened on a connection of its own to the master
         /// that asked. The agent sends stream_id first; the master answers with what the caller sends, `start` first. Either
@@ -13771,6 +11216,12 @@ pub mod agent_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.AgentService/Session" => {
                     #[allow(non_camel_case_types)]
@@ -13868,49 +11319,7 @@ pub mod agent_service_server {
                     Box::pin(fut)
                 }
                 "/skein.v1.AgentService/FetchConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchConfigSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::FetchConfigRequest>
-                    for FetchConfigSvc<T> {
-                        type Response = super::FetchConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FetchConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::fetch_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::fetch_config(it, req)))
                 }
                 "/skein.v1.AgentService/ServeExec" => {
                     #[allow(non_camel_case_types)]
@@ -14049,7 +11458,9 @@ pub mod agent_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AlertConfig {
     /// Added to every alert, so that receivers tell clusters apart.
     #[prost(map = "string, string", tag = "1")]
@@ -14073,7 +11484,9 @@ pub struct AlertConfig {
     #[prost(message, repeated, tag = "6")]
     pub inhibit: ::prost::alloc::vec::Vec<AlertInhibition>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AlertRule {
     /// The label alertname of its alerts.
     #[prost(string, tag = "1")]
@@ -14103,7 +11516,9 @@ pub struct AlertRule {
         ::prost::alloc::string::String,
     >,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AlertRoute {
     /// severity="critical", team=~"web|db"; all have to hold. None on the first level.
     #[prost(string, repeated, tag = "1")]
@@ -14130,7 +11545,9 @@ pub struct AlertRoute {
     #[prost(message, repeated, tag = "8")]
     pub routes: ::prost::alloc::vec::Vec<AlertRoute>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AlertGroupBy {
     /// `...` = each alert for itself; empty = all together.
     #[prost(string, repeated, tag = "1")]
@@ -14169,7 +11586,9 @@ pub mod alert_receiver {
     }
 }
 /// POST of Alertmanager's webhook payload, version 4.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WebhookReceiver {
     /// http:// or <https://,> at most 2,048 characters. Required.
     #[prost(string, tag = "1")]
@@ -14182,7 +11601,9 @@ pub struct WebhookReceiver {
     >,
 }
 /// Every alert is pushed to each of these Alertmanagers (POST /api/v2/alerts), which group and repeat themselves.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AlertmanagerReceiver {
     /// Without /api/v2/alerts.
     #[prost(string, repeated, tag = "1")]
@@ -14220,14 +11641,18 @@ pub struct EmailReceiver {
 }
 /// A program on the leading master; the webhook's payload is its input. Masters run only programs in the folder they were
 /// started with (--alert-programs), so that access to the API alone does not mean access to masters.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExecReceiver {
     /// The absolute path of a program, and its arguments.
     #[prost(string, repeated, tag = "1")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// While an alert that matches `source` fires, alerts that match `target` and have the same `equal` labels are not told.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AlertInhibition {
     /// Matchers of the alerts that inhibit others, such as severity="critical". At least one.
     #[prost(string, repeated, tag = "1")]
@@ -14287,15 +11712,21 @@ pub struct ListAlertsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAlertsResponse {
     /// In the order of their labels.
     #[prost(message, repeated, tag = "1")]
     pub alerts: ::prost::alloc::vec::Vec<Alert>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListRulesRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListRulesResponse {
     /// The user's rules and those of the default pack that are on.
     #[prost(message, repeated, tag = "1")]
@@ -14304,7 +11735,9 @@ pub struct ListRulesResponse {
     #[prost(message, repeated, tag = "2")]
     pub receivers: ::prost::alloc::vec::Vec<ReceiverStatus>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RuleStatus {
     /// As it is evaluated.
     #[prost(message, optional, tag = "1")]
@@ -14322,7 +11755,9 @@ pub struct RuleStatus {
     #[prost(string, tag = "5")]
     pub problem: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReceiverStatus {
     /// As in AlertReceiver.
     #[prost(string, tag = "1")]
@@ -14346,7 +11781,9 @@ pub struct GetAlertConfigRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetAlertConfigResponse {
     /// As it was set; the default pack is not in it.
     #[prost(message, optional, tag = "1")]
@@ -14355,7 +11792,9 @@ pub struct GetAlertConfigResponse {
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetAlertConfigRequest {
     /// The whole new configuration. Required.
     #[prost(message, optional, tag = "1")]
@@ -14371,13 +11810,17 @@ pub struct SetAlertConfigRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetAlertConfigResponse {
     /// Of the new configuration.
     #[prost(string, tag = "1")]
     pub etag: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Silence {
     /// Chosen by the cluster.
     #[prost(string, tag = "1")]
@@ -14398,7 +11841,9 @@ pub struct Silence {
     #[prost(string, tag = "6")]
     pub comment: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateSilenceRequest {
     /// Its id is chosen by the cluster. Required.
     #[prost(message, optional, tag = "1")]
@@ -14411,7 +11856,9 @@ pub struct CreateSilenceRequest {
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateSilenceResponse {
     /// As created, with its id.
     #[prost(message, optional, tag = "1")]
@@ -14423,13 +11870,17 @@ pub struct ListSilencesRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListSilencesResponse {
     /// Also those that have ended, for some days.
     #[prost(message, repeated, tag = "1")]
     pub silences: ::prost::alloc::vec::Vec<Silence>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExpireSilenceRequest {
     /// Id of the silence. Required.
     #[prost(string, tag = "1")]
@@ -14439,19 +11890,25 @@ pub struct ExpireSilenceRequest {
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExpireSilenceResponse {
     /// Ends now.
     #[prost(message, optional, tag = "1")]
     pub silence: ::core::option::Option<Silence>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TestReceiverRequest {
     /// Its name.
     #[prost(string, tag = "1")]
     pub receiver: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TestReceiverResponse {
     /// Empty = it took the message.
     #[prost(string, tag = "1")]
@@ -14617,22 +12074,7 @@ pub mod alert_service_client {
             tonic::Response<super::ListAlertsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/ListAlerts",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "ListAlerts"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListAlerts", request.into_request()).await
         }
         /// All rules in force, those of the default pack included, and what is wrong with them. Answered by the leader.
         pub async fn list_rules(
@@ -14642,22 +12084,7 @@ pub mod alert_service_client {
             tonic::Response<super::ListRulesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/ListRules",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "ListRules"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListRules", request.into_request()).await
         }
         /// Rules, routes, receivers and inhibition as they were set.
         pub async fn get_alert_config(
@@ -14667,22 +12094,7 @@ pub mod alert_service_client {
             tonic::Response<super::GetAlertConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/GetAlertConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "GetAlertConfig"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/GetAlertConfig", request.into_request()).await
         }
         /// Replaces them as a whole. INVALID_ARGUMENT names every field that is wrong; an expression with line and column.
         pub async fn set_alert_config(
@@ -14692,22 +12104,7 @@ pub mod alert_service_client {
             tonic::Response<super::SetAlertConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/SetAlertConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "SetAlertConfig"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/SetAlertConfig", request.into_request()).await
         }
         /// Nobody is told of alerts that match, for a while. They go on being evaluated and listed.
         pub async fn create_silence(
@@ -14717,22 +12114,7 @@ pub mod alert_service_client {
             tonic::Response<super::CreateSilenceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/CreateSilence",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "CreateSilence"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/CreateSilence", request.into_request()).await
         }
         /// Silences, those that are over included for some days.
         pub async fn list_silences(
@@ -14742,22 +12124,7 @@ pub mod alert_service_client {
             tonic::Response<super::ListSilencesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/ListSilences",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "ListSilences"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListSilences", request.into_request()).await
         }
         /// Ends a silence now. NOT_FOUND when there is none.
         pub async fn expire_silence(
@@ -14767,22 +12134,7 @@ pub mod alert_service_client {
             tonic::Response<super::ExpireSilenceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/ExpireSilence",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "ExpireSilence"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ExpireSilence", request.into_request()).await
         }
         /// Tells a receiver of a made-up alert, now and once, and answers how that went. Answered by the leader.
         pub async fn test_receiver(
@@ -14792,22 +12144,7 @@ pub mod alert_service_client {
             tonic::Response<super::TestReceiverResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.AlertService/TestReceiver",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.AlertService", "TestReceiver"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/TestReceiver", request.into_request()).await
         }
     }
 }
@@ -14965,366 +12302,36 @@ pub mod alert_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.AlertService/ListAlerts" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAlertsSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::ListAlertsRequest>
-                    for ListAlertsSvc<T> {
-                        type Response = super::ListAlertsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAlertsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::list_alerts(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAlertsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_alerts(it, req)))
                 }
                 "/skein.v1.AlertService/ListRules" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRulesSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::ListRulesRequest>
-                    for ListRulesSvc<T> {
-                        type Response = super::ListRulesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRulesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::list_rules(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRulesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_rules(it, req)))
                 }
                 "/skein.v1.AlertService/GetAlertConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetAlertConfigSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::GetAlertConfigRequest>
-                    for GetAlertConfigSvc<T> {
-                        type Response = super::GetAlertConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetAlertConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::get_alert_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetAlertConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_alert_config(it, req)))
                 }
                 "/skein.v1.AlertService/SetAlertConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetAlertConfigSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::SetAlertConfigRequest>
-                    for SetAlertConfigSvc<T> {
-                        type Response = super::SetAlertConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetAlertConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::set_alert_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetAlertConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_alert_config(it, req)))
                 }
                 "/skein.v1.AlertService/CreateSilence" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSilenceSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::CreateSilenceRequest>
-                    for CreateSilenceSvc<T> {
-                        type Response = super::CreateSilenceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateSilenceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::create_silence(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSilenceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_silence(it, req)))
                 }
                 "/skein.v1.AlertService/ListSilences" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSilencesSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::ListSilencesRequest>
-                    for ListSilencesSvc<T> {
-                        type Response = super::ListSilencesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListSilencesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::list_silences(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSilencesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_silences(it, req)))
                 }
                 "/skein.v1.AlertService/ExpireSilence" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExpireSilenceSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::ExpireSilenceRequest>
-                    for ExpireSilenceSvc<T> {
-                        type Response = super::ExpireSilenceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExpireSilenceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::expire_silence(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExpireSilenceSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::expire_silence(it, req)))
                 }
                 "/skein.v1.AlertService/TestReceiver" => {
-                    #[allow(non_camel_case_types)]
-                    struct TestReceiverSvc<T: AlertService>(pub Arc<T>);
-                    impl<
-                        T: AlertService,
-                    > tonic::server::UnaryService<super::TestReceiverRequest>
-                    for TestReceiverSvc<T> {
-                        type Response = super::TestReceiverResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TestReceiverRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AlertService>::test_receiver(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TestReceiverSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::test_receiver(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -15372,13 +12379,17 @@ pub struct SaveBackupRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SaveBackupResponse {
     /// The next bytes of the file.
     #[prost(bytes = "bytes", tag = "1")]
     pub content: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetBackupKeyRequest {
     /// The salt in the header of the file: 64 hexadecimal digits.
     #[prost(string, tag = "1")]
@@ -15387,7 +12398,9 @@ pub struct GetBackupKeyRequest {
     #[prost(string, tag = "2")]
     pub cluster_key: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetBackupKeyResponse {
     /// 32 bytes.
     #[prost(bytes = "bytes", tag = "1")]
@@ -15399,7 +12412,9 @@ pub struct ListBackupsRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListBackupsResponse {
     /// Newest first.
     #[prost(message, repeated, tag = "1")]
@@ -15418,7 +12433,9 @@ pub struct ListBackupsResponse {
     pub restore_test: ::core::option::Option<RestoreTest>,
 }
 /// A test whether the newest backup can be restored.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RestoreTest {
     /// When it ended.
     #[prost(message, optional, tag = "1")]
@@ -15428,7 +12445,9 @@ pub struct RestoreTest {
     pub problem: ::prost::alloc::string::String,
 }
 /// A backup file.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Backup {
     /// Its name in the folder.
     #[prost(string, tag = "1")]
@@ -15452,9 +12471,13 @@ pub struct Backup {
     #[prost(bool, tag = "7")]
     pub scheduled: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetRecoveryRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetRecoveryResponse {
     /// When the restored backup was made; absent = no recovery is open.
     #[prost(message, optional, tag = "1")]
@@ -15463,13 +12486,17 @@ pub struct GetRecoveryResponse {
     #[prost(message, repeated, tag = "2")]
     pub findings: ::prost::alloc::vec::Vec<RecoveryFinding>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FinishRecoveryRequest {
     /// Also if findings with needs_discard are left.
     #[prost(bool, tag = "1")]
     pub discard: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FinishRecoveryResponse {
     /// What was done; empty = no recovery was open, or nothing differed.
     #[prost(message, repeated, tag = "1")]
@@ -15653,22 +12680,7 @@ pub mod backup_service_client {
             tonic::Response<super::GetBackupKeyResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.BackupService/GetBackupKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.BackupService", "GetBackupKey"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetBackupKey", request.into_request()).await
         }
         /// The backups in the folder or bucket of the leader, or with CONSISTENCY_STALE in that of the asked master; newest first.
         pub async fn list_backups(
@@ -15678,22 +12690,7 @@ pub mod backup_service_client {
             tonic::Response<super::ListBackupsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.BackupService/ListBackups",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.BackupService", "ListBackups"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/ListBackups", request.into_request()).await
         }
         /// Compares what runs on the nodes with the restored state, and says what FinishRecovery would do.
         pub async fn get_recovery(
@@ -15703,22 +12700,7 @@ pub mod backup_service_client {
             tonic::Response<super::GetRecoveryResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.BackupService/GetRecovery",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.BackupService", "GetRecovery"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetRecovery", request.into_request()).await
         }
         /// Adopts what runs, and ends the recovery. Changes nothing when none is open. FAILED_PRECONDITION if a container would be
         /// lost, unless discard is set. UNAVAILABLE while nodes that are up have not connected to a new leader.
@@ -15729,22 +12711,7 @@ pub mod backup_service_client {
             tonic::Response<super::FinishRecoveryResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.BackupService/FinishRecovery",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.BackupService", "FinishRecovery"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/FinishRecovery", request.into_request()).await
         }
     }
 }
@@ -15885,6 +12852,12 @@ pub mod backup_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.BackupService/SaveBackup" => {
                     #[allow(non_camel_case_types)]
@@ -15933,184 +12906,16 @@ pub mod backup_service_server {
                     Box::pin(fut)
                 }
                 "/skein.v1.BackupService/GetBackupKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetBackupKeySvc<T: BackupService>(pub Arc<T>);
-                    impl<
-                        T: BackupService,
-                    > tonic::server::UnaryService<super::GetBackupKeyRequest>
-                    for GetBackupKeySvc<T> {
-                        type Response = super::GetBackupKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetBackupKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as BackupService>::get_backup_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetBackupKeySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_backup_key(it, req)))
                 }
                 "/skein.v1.BackupService/ListBackups" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListBackupsSvc<T: BackupService>(pub Arc<T>);
-                    impl<
-                        T: BackupService,
-                    > tonic::server::UnaryService<super::ListBackupsRequest>
-                    for ListBackupsSvc<T> {
-                        type Response = super::ListBackupsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListBackupsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as BackupService>::list_backups(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListBackupsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_backups(it, req)))
                 }
                 "/skein.v1.BackupService/GetRecovery" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRecoverySvc<T: BackupService>(pub Arc<T>);
-                    impl<
-                        T: BackupService,
-                    > tonic::server::UnaryService<super::GetRecoveryRequest>
-                    for GetRecoverySvc<T> {
-                        type Response = super::GetRecoveryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRecoveryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as BackupService>::get_recovery(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRecoverySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_recovery(it, req)))
                 }
                 "/skein.v1.BackupService/FinishRecovery" => {
-                    #[allow(non_camel_case_types)]
-                    struct FinishRecoverySvc<T: BackupService>(pub Arc<T>);
-                    impl<
-                        T: BackupService,
-                    > tonic::server::UnaryService<super::FinishRecoveryRequest>
-                    for FinishRecoverySvc<T> {
-                        type Response = super::FinishRecoveryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FinishRecoveryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as BackupService>::finish_recovery(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FinishRecoverySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::finish_recovery(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -16152,9 +12957,13 @@ pub mod backup_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReplaceClusterKeyRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReplaceClusterKeyResponse {
     /// Identifies the cluster from now on. Clients that know the former pin follow by themselves.
     #[prost(string, tag = "1")]
@@ -16164,7 +12973,9 @@ pub struct ReplaceClusterKeyResponse {
     pub outdated_files: ::prost::alloc::vec::Vec<OutdatedKeyFile>,
 }
 /// A file that its master does not write. The master has the new key in its data folder.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct OutdatedKeyFile {
     /// Name of the master.
     #[prost(string, tag = "1")]
@@ -16176,37 +12987,49 @@ pub struct OutdatedKeyFile {
     #[prost(string, tag = "3")]
     pub new_path: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StoreClusterKeyRequest {
     /// The content of a file cluster.key.
     #[prost(string, tag = "1")]
     pub cluster_key: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StoreClusterKeyResponse {
     /// Set if an operator gave the present key to this master in a file.
     #[prost(message, optional, tag = "1")]
     pub outdated_file: ::core::option::Option<OutdatedKeyFile>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LockMastersRequest {
     /// Unlocks the key files for good instead.
     #[prost(bool, tag = "1")]
     pub off: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LockMastersResponse {
     /// sku_...; the only answer that contains it. Empty with `off`.
     #[prost(string, tag = "1")]
     pub unlock_key: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UnlockMasterRequest {
     /// sku_...
     #[prost(string, tag = "1")]
     pub unlock_key: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UnlockMasterResponse {}
 /// Generated client implementations.
 pub mod cluster_key_service_client {
@@ -16298,24 +13121,7 @@ pub mod cluster_key_service_client {
             tonic::Response<super::ReplaceClusterKeyResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterKeyService/ReplaceClusterKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("skein.v1.ClusterKeyService", "ReplaceClusterKey"),
-                );
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/ReplaceClusterKey", request.into_request()).await
         }
         /// Gives a master the key that may replace the present one. Answered when the key is on its disk.
         pub async fn store_cluster_key(
@@ -16325,24 +13131,7 @@ pub mod cluster_key_service_client {
             tonic::Response<super::StoreClusterKeyResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterKeyService/StoreClusterKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("skein.v1.ClusterKeyService", "StoreClusterKey"),
-                );
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/StoreClusterKey", request.into_request()).await
         }
         /// Locks the key files of all masters with a new unlock key. Masters that start from now on wait for UnlockMaster.
         pub async fn lock_masters(
@@ -16352,22 +13141,7 @@ pub mod cluster_key_service_client {
             tonic::Response<super::LockMastersResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterKeyService/LockMasters",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterKeyService", "LockMasters"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/LockMasters", request.into_request()).await
         }
         /// Starts a locked master, which answers no other call, and this one only on its own socket. FAILED_PRECONDITION on a
         /// master that runs.
@@ -16378,22 +13152,7 @@ pub mod cluster_key_service_client {
             tonic::Response<super::UnlockMasterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ClusterKeyService/UnlockMaster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ClusterKeyService", "UnlockMaster"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/UnlockMaster", request.into_request()).await
         }
     }
 }
@@ -16521,193 +13280,24 @@ pub mod cluster_key_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.ClusterKeyService/ReplaceClusterKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReplaceClusterKeySvc<T: ClusterKeyService>(pub Arc<T>);
-                    impl<
-                        T: ClusterKeyService,
-                    > tonic::server::UnaryService<super::ReplaceClusterKeyRequest>
-                    for ReplaceClusterKeySvc<T> {
-                        type Response = super::ReplaceClusterKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReplaceClusterKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterKeyService>::replace_cluster_key(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReplaceClusterKeySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::replace_cluster_key(it, req)))
                 }
                 "/skein.v1.ClusterKeyService/StoreClusterKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct StoreClusterKeySvc<T: ClusterKeyService>(pub Arc<T>);
-                    impl<
-                        T: ClusterKeyService,
-                    > tonic::server::UnaryService<super::StoreClusterKeyRequest>
-                    for StoreClusterKeySvc<T> {
-                        type Response = super::StoreClusterKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StoreClusterKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterKeyService>::store_cluster_key(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StoreClusterKeySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::store_cluster_key(it, req)))
                 }
                 "/skein.v1.ClusterKeyService/LockMasters" => {
-                    #[allow(non_camel_case_types)]
-                    struct LockMastersSvc<T: ClusterKeyService>(pub Arc<T>);
-                    impl<
-                        T: ClusterKeyService,
-                    > tonic::server::UnaryService<super::LockMastersRequest>
-                    for LockMastersSvc<T> {
-                        type Response = super::LockMastersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LockMastersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterKeyService>::lock_masters(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LockMastersSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::lock_masters(it, req)))
                 }
                 "/skein.v1.ClusterKeyService/UnlockMaster" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnlockMasterSvc<T: ClusterKeyService>(pub Arc<T>);
-                    impl<
-                        T: ClusterKeyService,
-                    > tonic::server::UnaryService<super::UnlockMasterRequest>
-                    for UnlockMasterSvc<T> {
-                        type Response = super::UnlockMasterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UnlockMasterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ClusterKeyService>::unlock_master(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnlockMasterSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::unlock_master(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -16749,7 +13339,9 @@ pub mod cluster_key_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Config {
     /// Chosen by the cluster.
     #[prost(string, tag = "1")]
@@ -16770,7 +13362,9 @@ pub struct Config {
     #[prost(string, repeated, tag = "6")]
     pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ConfigSpec {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 64 characters.
     #[prost(string, tag = "1")]
@@ -16785,7 +13379,9 @@ pub struct ConfigSpec {
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateConfigRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
@@ -16798,7 +13394,9 @@ pub struct CreateConfigRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateConfigResponse {
     /// Without its content.
     #[prost(message, optional, tag = "1")]
@@ -16813,7 +13411,9 @@ pub struct GetConfigRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetConfigResponse {
     /// With its content and its users.
     #[prost(message, optional, tag = "1")]
@@ -16831,7 +13431,9 @@ pub struct ListConfigsRequest {
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListConfigsResponse {
     /// Without their contents.
     #[prost(message, repeated, tag = "1")]
@@ -16840,7 +13442,9 @@ pub struct ListConfigsResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteConfigRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -16853,7 +13457,9 @@ pub struct DeleteConfigRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteConfigResponse {}
 /// Generated client implementations.
 pub mod config_service_client {
@@ -16945,22 +13551,7 @@ pub mod config_service_client {
             tonic::Response<super::CreateConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ConfigService/CreateConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ConfigService", "CreateConfig"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/CreateConfig", request.into_request()).await
         }
         /// One config by id or name, with its content. NOT_FOUND when there is none.
         pub async fn get_config(
@@ -16970,22 +13561,7 @@ pub mod config_service_client {
             tonic::Response<super::GetConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ConfigService/GetConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ConfigService", "GetConfig"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/GetConfig", request.into_request()).await
         }
         /// Configs in order of id, without their contents.
         pub async fn list_configs(
@@ -16995,22 +13571,7 @@ pub mod config_service_client {
             tonic::Response<super::ListConfigsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ConfigService/ListConfigs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ConfigService", "ListConfigs"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/ListConfigs", request.into_request()).await
         }
         /// FAILED_PRECONDITION while a service names it, now or in a generation that is kept to go back to; the users are
         /// named.
@@ -17021,22 +13582,7 @@ pub mod config_service_client {
             tonic::Response<super::DeleteConfigResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.ConfigService/DeleteConfig",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.ConfigService", "DeleteConfig"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/DeleteConfig", request.into_request()).await
         }
     }
 }
@@ -17164,186 +13710,24 @@ pub mod config_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.ConfigService/CreateConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateConfigSvc<T: ConfigService>(pub Arc<T>);
-                    impl<
-                        T: ConfigService,
-                    > tonic::server::UnaryService<super::CreateConfigRequest>
-                    for CreateConfigSvc<T> {
-                        type Response = super::CreateConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConfigService>::create_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_config(it, req)))
                 }
                 "/skein.v1.ConfigService/GetConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetConfigSvc<T: ConfigService>(pub Arc<T>);
-                    impl<
-                        T: ConfigService,
-                    > tonic::server::UnaryService<super::GetConfigRequest>
-                    for GetConfigSvc<T> {
-                        type Response = super::GetConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConfigService>::get_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_config(it, req)))
                 }
                 "/skein.v1.ConfigService/ListConfigs" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListConfigsSvc<T: ConfigService>(pub Arc<T>);
-                    impl<
-                        T: ConfigService,
-                    > tonic::server::UnaryService<super::ListConfigsRequest>
-                    for ListConfigsSvc<T> {
-                        type Response = super::ListConfigsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConfigService>::list_configs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListConfigsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_configs(it, req)))
                 }
                 "/skein.v1.ConfigService/DeleteConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteConfigSvc<T: ConfigService>(pub Arc<T>);
-                    impl<
-                        T: ConfigService,
-                    > tonic::server::UnaryService<super::DeleteConfigRequest>
-                    for DeleteConfigSvc<T> {
-                        type Response = super::DeleteConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConfigService>::delete_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteConfigSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_config(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -17414,7 +13798,9 @@ pub struct Event {
     pub actor: ::prost::alloc::string::String,
 }
 /// What an event is about; the name is as it was then.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Subject {
     /// cluster, service, instance or node.
     #[prost(string, tag = "1")]
@@ -17444,7 +13830,9 @@ pub struct ListEventsRequest {
     #[prost(enumeration = "Consistency", tag = "4")]
     pub consistency: i32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListEventsResponse {
     /// The newest first.
     #[prost(message, repeated, tag = "1")]
@@ -17456,7 +13844,9 @@ pub struct ListEventsResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchEventsRequest {
     /// Resume after this revision; 0 = from now on.
     #[prost(uint64, tag = "1")]
@@ -17488,7 +13878,9 @@ pub mod watch_events_response {
     }
 }
 /// All events of one revision.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EventBatch {
     /// Resume after this one.
     #[prost(uint64, tag = "1")]
@@ -17618,22 +14010,7 @@ pub mod event_service_client {
             tonic::Response<super::ListEventsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.EventService/ListEvents",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.EventService", "ListEvents"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.EventService/ListEvents", request.into_request()).await
         }
         /// Events as they happen; the protocol is in api.proto. Without after_revision it begins with `synced`.
         pub async fn watch_events(
@@ -17774,51 +14151,15 @@ pub mod event_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.EventService/ListEvents" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListEventsSvc<T: EventService>(pub Arc<T>);
-                    impl<
-                        T: EventService,
-                    > tonic::server::UnaryService<super::ListEventsRequest>
-                    for ListEventsSvc<T> {
-                        type Response = super::ListEventsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListEventsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EventService>::list_events(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListEventsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_events(it, req)))
                 }
                 "/skein.v1.EventService/WatchEvents" => {
                     #[allow(non_camel_case_types)]
@@ -17906,7 +14247,9 @@ pub mod event_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetMetricRequest {
     /// Name of the service that is scaled.
     #[prost(string, tag = "1")]
@@ -17918,7 +14261,9 @@ pub struct GetMetricRequest {
     #[prost(string, tag = "3")]
     pub query: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetMetricResponse {
     /// Whole or total, as the target has value or average_value.
     #[prost(double, tag = "1")]
@@ -18014,22 +14359,7 @@ pub mod metric_source_client {
             tonic::Response<super::GetMetricResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.MetricSource/GetMetric",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.MetricSource", "GetMetric"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.MetricSource/GetMetric", request.into_request()).await
         }
     }
 }
@@ -18132,51 +14462,15 @@ pub mod metric_source_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.MetricSource/GetMetric" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetMetricSvc<T: MetricSource>(pub Arc<T>);
-                    impl<
-                        T: MetricSource,
-                    > tonic::server::UnaryService<super::GetMetricRequest>
-                    for GetMetricSvc<T> {
-                        type Response = super::GetMetricResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetMetricRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as MetricSource>::get_metric(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetMetricSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_metric(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -18218,7 +14512,9 @@ pub mod metric_source_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct QueryMetricsRequest {
     /// In the language of alert rules, a part of PromQL. What is wrong is told with line and column.
     #[prost(string, tag = "1")]
@@ -18230,7 +14526,9 @@ pub struct QueryMetricsRequest {
     #[prost(message, optional, tag = "3")]
     pub step: ::core::option::Option<::prost_types::Duration>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct QueryMetricsResponse {
     /// The first moment; absent when nothing has been recorded yet.
     #[prost(message, optional, tag = "1")]
@@ -18246,7 +14544,9 @@ pub struct QueryMetricsResponse {
     pub left_out: u32,
 }
 /// One series over all moments.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct MetricCurve {
     /// With __name__ when the expression only selects.
     #[prost(map = "string, string", tag = "1")]
@@ -18258,15 +14558,21 @@ pub struct MetricCurve {
     #[prost(double, repeated, tag = "2")]
     pub values: ::prost::alloc::vec::Vec<f64>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListMetricsRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListMetricsResponse {
     /// All of them, whether they have series now or not.
     #[prost(message, repeated, tag = "1")]
     pub metrics: ::prost::alloc::vec::Vec<MetricName>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct MetricName {
     /// As expressions name it.
     #[prost(string, tag = "1")]
@@ -18374,22 +14680,7 @@ pub mod metrics_service_client {
             tonic::Response<super::QueryMetricsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.MetricsService/QueryMetrics",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.MetricsService", "QueryMetrics"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.MetricsService/QueryMetrics", request.into_request()).await
         }
         /// Every name that can be asked for.
         pub async fn list_metrics(
@@ -18399,22 +14690,7 @@ pub mod metrics_service_client {
             tonic::Response<super::ListMetricsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.MetricsService/ListMetrics",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.MetricsService", "ListMetrics"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.MetricsService/ListMetrics", request.into_request()).await
         }
     }
 }
@@ -18525,96 +14801,18 @@ pub mod metrics_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.MetricsService/QueryMetrics" => {
-                    #[allow(non_camel_case_types)]
-                    struct QueryMetricsSvc<T: MetricsService>(pub Arc<T>);
-                    impl<
-                        T: MetricsService,
-                    > tonic::server::UnaryService<super::QueryMetricsRequest>
-                    for QueryMetricsSvc<T> {
-                        type Response = super::QueryMetricsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::QueryMetricsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as MetricsService>::query_metrics(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = QueryMetricsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::query_metrics(it, req)))
                 }
                 "/skein.v1.MetricsService/ListMetrics" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListMetricsSvc<T: MetricsService>(pub Arc<T>);
-                    impl<
-                        T: MetricsService,
-                    > tonic::server::UnaryService<super::ListMetricsRequest>
-                    for ListMetricsSvc<T> {
-                        type Response = super::ListMetricsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListMetricsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as MetricsService>::list_metrics(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListMetricsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_metrics(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -18657,7 +14855,9 @@ pub mod metrics_service_server {
     }
 }
 /// A pool as it is.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Pool {
     /// Chosen by the cluster.
     #[prost(string, tag = "1")]
@@ -18709,7 +14909,9 @@ pub struct Pool {
     pub etag: ::prost::alloc::string::String,
 }
 /// What a user asks for.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PoolSpec {
     /// Unique among pools: 1 to 40 of a-z A-Z 0-9 _ . -; nodes carry it as the label io.skein.pool (skein-agent --pool).
     #[prost(string, tag = "1")]
@@ -18762,11 +14964,15 @@ pub mod pool_provider {
     }
 }
 /// People bring and take the nodes; min and max only tell when they are too few or too many.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct StaticProvider {}
 /// Programs of the masters' providers' folder (skein-master run --provider-dir): the file's name, then arguments.
 /// What they read and write is in docs/pools.md.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExecProvider {
     /// Adds a node. Required.
     #[prost(string, repeated, tag = "1")]
@@ -18779,7 +14985,9 @@ pub struct ExecProvider {
     pub list: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A server of the Kubernetes Cluster Autoscaler's external gRPC protocol.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExternalGrpcProvider {
     /// host:port, plain text.
     #[prost(string, tag = "1")]
@@ -18789,7 +14997,9 @@ pub struct ExternalGrpcProvider {
     pub group: ::prost::alloc::string::String,
 }
 /// A node as it will be. Without cpu and memory the provider has to say (external_grpc).
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeTemplate {
     /// Of the machine.
     #[prost(message, optional, tag = "1")]
@@ -18814,7 +15024,9 @@ pub struct NodeTemplate {
     pub arch: ::prost::alloc::string::String,
 }
 /// Absent = no bound.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PoolLimits {
     /// Of all its nodes together.
     #[prost(uint64, optional, tag = "1")]
@@ -18830,7 +15042,9 @@ pub struct PoolLimits {
     pub removed_per_hour: ::core::option::Option<u32>,
 }
 /// How fast it follows; absent = the default.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PoolPace {
     /// Between growing and shrinking, either way round; 60 s.
     #[prost(message, optional, tag = "1")]
@@ -18852,7 +15066,9 @@ pub struct PoolPace {
     pub headroom_percent: ::core::option::Option<u32>,
 }
 /// A size set by hand.
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PoolSize {
     /// Number of nodes that the pool is held at ...
     #[prost(uint32, tag = "1")]
@@ -18887,7 +15103,9 @@ pub struct PoolNode {
     pub reason: ::prost::alloc::string::String,
 }
 /// Something that was done, or went wrong.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PoolAction {
     /// When it was done, by the leader's clock.
     #[prost(message, optional, tag = "1")]
@@ -18902,7 +15120,9 @@ pub struct PoolAction {
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ApplyPoolRequest {
     /// Its name decides between create and update. Required.
     #[prost(message, optional, tag = "1")]
@@ -18918,7 +15138,9 @@ pub struct ApplyPoolRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ApplyPoolResponse {
     /// As it is now, or would be with validate_only.
     #[prost(message, optional, tag = "1")]
@@ -18927,27 +15149,37 @@ pub struct ApplyPoolResponse {
     #[prost(bool, tag = "2")]
     pub created: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetPoolRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
     pub pool: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetPoolResponse {
     /// With its nodes.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListPoolsRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListPoolsResponse {
     /// All of them: they are few.
     #[prost(message, repeated, tag = "1")]
     pub pools: ::prost::alloc::vec::Vec<Pool>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeletePoolRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -18966,9 +15198,13 @@ pub struct DeletePoolRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeletePoolResponse {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ScalePoolRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -18990,13 +15226,17 @@ pub struct ScalePoolRequest {
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ScalePoolResponse {
     /// With the new size in `manual`.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListPoolHistoryRequest {
     /// Id or name.
     #[prost(string, tag = "1")]
@@ -19005,13 +15245,17 @@ pub struct ListPoolHistoryRequest {
     #[prost(uint32, tag = "2")]
     pub limit: u32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListPoolHistoryResponse {
     /// The newest first.
     #[prost(message, repeated, tag = "1")]
     pub actions: ::prost::alloc::vec::Vec<PoolAction>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SimulatePoolsRequest {
     /// Instead of the pools with the same names, or beside those there are.
     #[prost(message, repeated, tag = "1")]
@@ -19020,7 +15264,9 @@ pub struct SimulatePoolsRequest {
     #[prost(map = "string, uint32", tag = "2")]
     pub replicas: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SimulatePoolsResponse {
     /// Every pool there would be.
     #[prost(message, repeated, tag = "1")]
@@ -19029,7 +15275,9 @@ pub struct SimulatePoolsResponse {
     #[prost(uint32, tag = "2")]
     pub unplaced: u32,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SimulatedPool {
     /// Name of the pool.
     #[prost(string, tag = "1")]
@@ -19186,22 +15434,7 @@ pub mod pool_service_client {
             tonic::Response<super::ApplyPoolResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.PoolService/ApplyPool",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.PoolService", "ApplyPool"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ApplyPool", request.into_request()).await
         }
         /// One pool by id or name, with its nodes. NOT_FOUND when there is none.
         pub async fn get_pool(
@@ -19211,22 +15444,7 @@ pub mod pool_service_client {
             tonic::Response<super::GetPoolResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.PoolService/GetPool",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.PoolService", "GetPool"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/GetPool", request.into_request()).await
         }
         /// Pools in order of id.
         pub async fn list_pools(
@@ -19236,22 +15454,7 @@ pub mod pool_service_client {
             tonic::Response<super::ListPoolsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.PoolService/ListPools",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.PoolService", "ListPools"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ListPools", request.into_request()).await
         }
         /// Forgets a pool. FAILED_PRECONDITION while it has nodes, unless force: they stay as they are then.
         pub async fn delete_pool(
@@ -19261,22 +15464,7 @@ pub mod pool_service_client {
             tonic::Response<super::DeletePoolResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.PoolService/DeletePool",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.PoolService", "DeletePool"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/DeletePool", request.into_request()).await
         }
         /// Holds a pool at a number of nodes for a time: it neither grows nor shrinks by itself meanwhile.
         pub async fn scale_pool(
@@ -19286,22 +15474,7 @@ pub mod pool_service_client {
             tonic::Response<super::ScalePoolResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.PoolService/ScalePool",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.PoolService", "ScalePool"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ScalePool", request.into_request()).await
         }
         /// What was done, the newest first.
         pub async fn list_pool_history(
@@ -19311,22 +15484,7 @@ pub mod pool_service_client {
             tonic::Response<super::ListPoolHistoryResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.PoolService/ListPoolHistory",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.PoolService", "ListPoolHistory"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ListPoolHistory", request.into_request()).await
         }
         /// What would be asked for and taken away now, perhaps with other pools or more replicas; nothing is done.
         pub async fn simulate_pools(
@@ -19336,22 +15494,7 @@ pub mod pool_service_client {
             tonic::Response<super::SimulatePoolsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.PoolService/SimulatePools",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.PoolService", "SimulatePools"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/SimulatePools", request.into_request()).await
         }
     }
 }
@@ -19498,321 +15641,33 @@ pub mod pool_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.PoolService/ApplyPool" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplyPoolSvc<T: PoolService>(pub Arc<T>);
-                    impl<
-                        T: PoolService,
-                    > tonic::server::UnaryService<super::ApplyPoolRequest>
-                    for ApplyPoolSvc<T> {
-                        type Response = super::ApplyPoolResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ApplyPoolRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PoolService>::apply_pool(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplyPoolSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::apply_pool(it, req)))
                 }
                 "/skein.v1.PoolService/GetPool" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetPoolSvc<T: PoolService>(pub Arc<T>);
-                    impl<
-                        T: PoolService,
-                    > tonic::server::UnaryService<super::GetPoolRequest>
-                    for GetPoolSvc<T> {
-                        type Response = super::GetPoolResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetPoolRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PoolService>::get_pool(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetPoolSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_pool(it, req)))
                 }
                 "/skein.v1.PoolService/ListPools" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListPoolsSvc<T: PoolService>(pub Arc<T>);
-                    impl<
-                        T: PoolService,
-                    > tonic::server::UnaryService<super::ListPoolsRequest>
-                    for ListPoolsSvc<T> {
-                        type Response = super::ListPoolsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListPoolsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PoolService>::list_pools(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListPoolsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_pools(it, req)))
                 }
                 "/skein.v1.PoolService/DeletePool" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeletePoolSvc<T: PoolService>(pub Arc<T>);
-                    impl<
-                        T: PoolService,
-                    > tonic::server::UnaryService<super::DeletePoolRequest>
-                    for DeletePoolSvc<T> {
-                        type Response = super::DeletePoolResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeletePoolRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PoolService>::delete_pool(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeletePoolSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_pool(it, req)))
                 }
                 "/skein.v1.PoolService/ScalePool" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScalePoolSvc<T: PoolService>(pub Arc<T>);
-                    impl<
-                        T: PoolService,
-                    > tonic::server::UnaryService<super::ScalePoolRequest>
-                    for ScalePoolSvc<T> {
-                        type Response = super::ScalePoolResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScalePoolRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PoolService>::scale_pool(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScalePoolSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::scale_pool(it, req)))
                 }
                 "/skein.v1.PoolService/ListPoolHistory" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListPoolHistorySvc<T: PoolService>(pub Arc<T>);
-                    impl<
-                        T: PoolService,
-                    > tonic::server::UnaryService<super::ListPoolHistoryRequest>
-                    for ListPoolHistorySvc<T> {
-                        type Response = super::ListPoolHistoryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListPoolHistoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PoolService>::list_pool_history(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListPoolHistorySvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_pool_history(it, req)))
                 }
                 "/skein.v1.PoolService/SimulatePools" => {
-                    #[allow(non_camel_case_types)]
-                    struct SimulatePoolsSvc<T: PoolService>(pub Arc<T>);
-                    impl<
-                        T: PoolService,
-                    > tonic::server::UnaryService<super::SimulatePoolsRequest>
-                    for SimulatePoolsSvc<T> {
-                        type Response = super::SimulatePoolsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SimulatePoolsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PoolService>::simulate_pools(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SimulatePoolsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::simulate_pools(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -19854,37 +15709,49 @@ pub mod pool_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AppendEntriesRequest {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AppendEntriesResponse {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VoteRequest {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VoteResponse {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PreVoteRequest {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PreVoteResponse {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
@@ -19907,19 +15774,25 @@ pub mod install_snapshot_request {
         Chunk(::prost::bytes::Bytes),
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct InstallSnapshotResponse {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetStateDigestRequest {
     /// Index of the entry. It must be the last one at which the masters compare their states.
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetStateDigestResponse {
     /// Unset when the member has not applied the entry in time, or has not kept its state of then.
     #[prost(uint32, optional, tag = "1")]
@@ -19928,19 +15801,25 @@ pub struct GetStateDigestResponse {
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TransferLeaderRequest {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TransferLeaderResponse {
     /// Opaque, see above.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ProposeRequest {
     /// The command, MessagePack with named fields.
     #[prost(bytes = "bytes", tag = "1")]
@@ -19954,7 +15833,9 @@ pub struct ProposeResponse {
 /// Nested message and enum types in `ProposeResponse`.
 pub mod propose_response {
     /// Applied on the leader.
+    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[prost(skip_debug)]
     pub struct Committed {
         /// Index of the log entry.
         #[prost(uint64, tag = "1")]
@@ -19964,14 +15845,18 @@ pub mod propose_response {
         pub outcome: ::prost::bytes::Bytes,
     }
     /// Certainly not in the log: safe to propose again.
+    #[derive(Debug)]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    #[prost(skip_debug)]
     pub struct NotProposed {
         /// Number of the leader as this master sees it; 0 when it knows none.
         #[prost(uint64, tag = "1")]
         pub leader: u64,
     }
     /// Perhaps in the log: only a command with a request id may be proposed again.
+    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[prost(skip_debug)]
     pub struct Unknown {
         /// For people.
         #[prost(string, tag = "1")]
@@ -19990,9 +15875,13 @@ pub mod propose_response {
         Unknown(Unknown),
     }
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReadIndexRequest {}
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReadIndexResponse {
     /// Unset when this master does not lead, or could not confirm it with a quorum in time.
     #[prost(uint64, optional, tag = "1")]
@@ -20006,7 +15895,9 @@ pub struct ChangeMembersRequest {
 /// Nested message and enum types in `ChangeMembersRequest`.
 pub mod change_members_request {
     /// A master to add: as learner, then, when it has caught up, as voter.
+    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[prost(skip_debug)]
     pub struct Add {
         /// Name that the new master was started with.
         #[prost(string, tag = "1")]
@@ -20031,7 +15922,9 @@ pub mod change_members_request {
         Lead(::prost::alloc::string::String),
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ChangeMembersResponse {
     /// Why the change was refused; empty when it was made.
     #[prost(string, tag = "1")]
@@ -20162,21 +16055,7 @@ pub mod raft_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.RaftService/Vote",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.RaftService", "Vote"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/Vote", request.into_request()).await
         }
         /// Asks whether a vote would be granted; changes nothing.
         pub async fn pre_vote(
@@ -20186,22 +16065,7 @@ pub mod raft_service_client {
             tonic::Response<super::PreVoteResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.RaftService/PreVote",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.RaftService", "PreVote"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/PreVote", request.into_request()).await
         }
         /// Sends a snapshot: one `begin`, then the file in `chunk`s. Answered when it is durable and installed.
         /// DATA_LOSS when what arrived fails its checksums; the member keeps what it had.
@@ -20239,22 +16103,7 @@ pub mod raft_service_client {
             tonic::Response<super::GetStateDigestResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.RaftService/GetStateDigest",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.RaftService", "GetStateDigest"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/GetStateDigest", request.into_request()).await
         }
         /// The leader tells a member that it is giving its leadership to another.
         pub async fn transfer_leader(
@@ -20264,22 +16113,7 @@ pub mod raft_service_client {
             tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.RaftService/TransferLeader",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.RaftService", "TransferLeader"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/TransferLeader", request.into_request()).await
         }
         /// Forwards a command to the leader, one hop: a master that does not lead answers `not_proposed`.
         pub async fn propose(
@@ -20289,22 +16123,7 @@ pub mod raft_service_client {
             tonic::Response<super::ProposeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.RaftService/Propose",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.RaftService", "Propose"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/Propose", request.into_request()).await
         }
         /// Asks the leader for the index up to which a follower must have applied the log to answer a linearizable read.
         pub async fn read_index(
@@ -20314,22 +16133,7 @@ pub mod raft_service_client {
             tonic::Response<super::ReadIndexResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.RaftService/ReadIndex",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.RaftService", "ReadIndex"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/ReadIndex", request.into_request()).await
         }
         /// Forwards a change of the members to the leader. Answered when it is committed.
         pub async fn change_members(
@@ -20339,22 +16143,7 @@ pub mod raft_service_client {
             tonic::Response<super::ChangeMembersResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.RaftService/ChangeMembers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.RaftService", "ChangeMembers"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/ChangeMembers", request.into_request()).await
         }
     }
 }
@@ -20527,6 +16316,12 @@ pub mod raft_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.RaftService/AppendEntries" => {
                     #[allow(non_camel_case_types)]
@@ -20577,92 +16372,10 @@ pub mod raft_service_server {
                     Box::pin(fut)
                 }
                 "/skein.v1.RaftService/Vote" => {
-                    #[allow(non_camel_case_types)]
-                    struct VoteSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::VoteRequest>
-                    for VoteSvc<T> {
-                        type Response = super::VoteResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VoteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as RaftService>::vote(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VoteSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::vote(it, req)))
                 }
                 "/skein.v1.RaftService/PreVote" => {
-                    #[allow(non_camel_case_types)]
-                    struct PreVoteSvc<T: RaftService>(pub Arc<T>);
-                    impl<
-                        T: RaftService,
-                    > tonic::server::UnaryService<super::PreVoteRequest>
-                    for PreVoteSvc<T> {
-                        type Response = super::PreVoteResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PreVoteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as RaftService>::pre_vote(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PreVoteSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::pre_vote(it, req)))
                 }
                 "/skein.v1.RaftService/InstallSnapshot" => {
                     #[allow(non_camel_case_types)]
@@ -20713,229 +16426,19 @@ pub mod raft_service_server {
                     Box::pin(fut)
                 }
                 "/skein.v1.RaftService/GetStateDigest" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetStateDigestSvc<T: RaftService>(pub Arc<T>);
-                    impl<
-                        T: RaftService,
-                    > tonic::server::UnaryService<super::GetStateDigestRequest>
-                    for GetStateDigestSvc<T> {
-                        type Response = super::GetStateDigestResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetStateDigestRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as RaftService>::get_state_digest(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetStateDigestSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_state_digest(it, req)))
                 }
                 "/skein.v1.RaftService/TransferLeader" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransferLeaderSvc<T: RaftService>(pub Arc<T>);
-                    impl<
-                        T: RaftService,
-                    > tonic::server::UnaryService<super::TransferLeaderRequest>
-                    for TransferLeaderSvc<T> {
-                        type Response = super::TransferLeaderResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TransferLeaderRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as RaftService>::transfer_leader(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransferLeaderSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::transfer_leader(it, req)))
                 }
                 "/skein.v1.RaftService/Propose" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProposeSvc<T: RaftService>(pub Arc<T>);
-                    impl<
-                        T: RaftService,
-                    > tonic::server::UnaryService<super::ProposeRequest>
-                    for ProposeSvc<T> {
-                        type Response = super::ProposeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProposeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as RaftService>::propose(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProposeSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::propose(it, req)))
                 }
                 "/skein.v1.RaftService/ReadIndex" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadIndexSvc<T: RaftService>(pub Arc<T>);
-                    impl<
-                        T: RaftService,
-                    > tonic::server::UnaryService<super::ReadIndexRequest>
-                    for ReadIndexSvc<T> {
-                        type Response = super::ReadIndexResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadIndexRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as RaftService>::read_index(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadIndexSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::read_index(it, req)))
                 }
                 "/skein.v1.RaftService/ChangeMembers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangeMembersSvc<T: RaftService>(pub Arc<T>);
-                    impl<
-                        T: RaftService,
-                    > tonic::server::UnaryService<super::ChangeMembersRequest>
-                    for ChangeMembersSvc<T> {
-                        type Response = super::ChangeMembersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangeMembersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as RaftService>::change_members(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangeMembersSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::change_members(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -20977,9 +16480,13 @@ pub mod raft_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListVolumesRequest {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListVolumesResponse {
     /// Of the nodes that answered.
     #[prost(message, repeated, tag = "1")]
@@ -20989,7 +16496,9 @@ pub struct ListVolumesResponse {
     pub unreached: ::prost::alloc::vec::Vec<UnreachedNode>,
 }
 /// A node that did not tell its volumes.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UnreachedNode {
     /// Name of the node.
     #[prost(string, tag = "1")]
@@ -20999,7 +16508,9 @@ pub struct UnreachedNode {
     pub reason: ::prost::alloc::string::String,
 }
 /// A volume of a node's container engine.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Volume {
     /// Unique on its node only.
     #[prost(string, tag = "1")]
@@ -21023,7 +16534,9 @@ pub struct Volume {
     #[prost(bool, tag = "7")]
     pub moved_aside: bool,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RemoveVolumeRequest {
     /// Name or id of the node. Required.
     #[prost(string, tag = "1")]
@@ -21032,9 +16545,13 @@ pub struct RemoveVolumeRequest {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RemoveVolumeResponse {}
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CopyVolumeRequest {
     /// Name or id of the node that has the volume. Required.
     #[prost(string, tag = "1")]
@@ -21072,7 +16589,9 @@ pub mod copy_volume_response {
         Copied(super::VolumeCopied),
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VolumeCopied {
     /// The new volume, with the size of its files.
     #[prost(message, optional, tag = "1")]
@@ -21081,7 +16600,9 @@ pub struct VolumeCopied {
     #[prost(string, tag = "2")]
     pub not_deleted: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateVolumeBackupRequest {
     /// Name or id of a service, or the name of a replica such as db.1. Required.
     #[prost(string, tag = "1")]
@@ -21113,19 +16634,25 @@ pub mod create_volume_backup_response {
         Error(::prost::alloc::string::String),
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListVolumeBackupsRequest {
     /// Name or id of a service, or the name of a replica such as db.1; empty = all. Also a service that was deleted.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListVolumeBackupsResponse {
     /// Newest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<VolumeBackup>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RestoreVolumeBackupRequest {
     /// Name of the replica, such as db.1. Required.
     #[prost(string, tag = "1")]
@@ -21160,7 +16687,9 @@ pub mod restore_volume_backup_response {
         Restored(super::VolumesRestored),
     }
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VolumesRestored {
     /// Name of the node.
     #[prost(string, tag = "1")]
@@ -21169,13 +16698,17 @@ pub struct VolumesRestored {
     #[prost(string, repeated, tag = "2")]
     pub moved_aside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReleaseVolumesRequest {
     /// Name of the replica, such as db.1. Required.
     #[prost(string, tag = "1")]
     pub replica: ::prost::alloc::string::String,
 }
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReleaseVolumesResponse {}
 /// Generated client implementations.
 pub mod volume_service_client {
@@ -21267,22 +16800,7 @@ pub mod volume_service_client {
             tonic::Response<super::ListVolumesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.VolumeService/ListVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.VolumeService", "ListVolumes"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumes", request.into_request()).await
         }
         /// Deletes a volume with its content. FAILED_PRECONDITION while a container uses it, or a replica has its data there.
         pub async fn remove_volume(
@@ -21292,22 +16810,7 @@ pub mod volume_service_client {
             tonic::Response<super::RemoveVolumeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.VolumeService/RemoveVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.VolumeService", "RemoveVolume"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/RemoveVolume", request.into_request()).await
         }
         /// Creates a volume with the content of another one, on its node or on another one. The content goes through the
         /// repository of the backups. ALREADY_EXISTS if the node has a volume of this name. The copy goes on when the caller ends
@@ -21370,22 +16873,7 @@ pub mod volume_service_client {
             tonic::Response<super::ListVolumeBackupsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.VolumeService/ListVolumeBackups",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.VolumeService", "ListVolumeBackups"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumeBackups", request.into_request()).await
         }
         /// Stops a replica, writes a backup into its volumes and lets it run again, on the node that has them. It goes on when
         /// the caller ends the call, and under the next leader. If it fails, the replica stays stopped until it is restored again,
@@ -21424,22 +16912,7 @@ pub mod volume_service_client {
             tonic::Response<super::ReleaseVolumesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::Unchanged::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.v1.VolumeService/ReleaseVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skein.v1.VolumeService", "ReleaseVolumes"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ReleaseVolumes", request.into_request()).await
         }
     }
 }
@@ -21616,96 +17089,18 @@ pub mod volume_service_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
             match req.uri().path() {
                 "/skein.v1.VolumeService/ListVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListVolumesSvc<T: VolumeService>(pub Arc<T>);
-                    impl<
-                        T: VolumeService,
-                    > tonic::server::UnaryService<super::ListVolumesRequest>
-                    for ListVolumesSvc<T> {
-                        type Response = super::ListVolumesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as VolumeService>::list_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListVolumesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_volumes(it, req)))
                 }
                 "/skein.v1.VolumeService/RemoveVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveVolumeSvc<T: VolumeService>(pub Arc<T>);
-                    impl<
-                        T: VolumeService,
-                    > tonic::server::UnaryService<super::RemoveVolumeRequest>
-                    for RemoveVolumeSvc<T> {
-                        type Response = super::RemoveVolumeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as VolumeService>::remove_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveVolumeSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_volume(it, req)))
                 }
                 "/skein.v1.VolumeService/CopyVolume" => {
                     #[allow(non_camel_case_types)]
@@ -21802,50 +17197,7 @@ pub mod volume_service_server {
                     Box::pin(fut)
                 }
                 "/skein.v1.VolumeService/ListVolumeBackups" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListVolumeBackupsSvc<T: VolumeService>(pub Arc<T>);
-                    impl<
-                        T: VolumeService,
-                    > tonic::server::UnaryService<super::ListVolumeBackupsRequest>
-                    for ListVolumeBackupsSvc<T> {
-                        type Response = super::ListVolumeBackupsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListVolumeBackupsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as VolumeService>::list_volume_backups(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListVolumeBackupsSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_volume_backups(it, req)))
                 }
                 "/skein.v1.VolumeService/RestoreVolumeBackup" => {
                     #[allow(non_camel_case_types)]
@@ -21896,49 +17248,7 @@ pub mod volume_service_server {
                     Box::pin(fut)
                 }
                 "/skein.v1.VolumeService/ReleaseVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseVolumesSvc<T: VolumeService>(pub Arc<T>);
-                    impl<
-                        T: VolumeService,
-                    > tonic::server::UnaryService<super::ReleaseVolumesRequest>
-                    for ReleaseVolumesSvc<T> {
-                        type Response = super::ReleaseVolumesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as VolumeService>::release_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseVolumesSvc(inner);
-                        let codec = crate::unary::Unchanged::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::release_volumes(it, req)))
                 }
                 _ => {
                     Box::pin(async move {

@@ -1,27 +1,32 @@
 //! Passes the messages of unary calls through tonic as bytes.
 //!
 //! tonic's code is generic over the messages. It would be compiled anew for each of more than a hundred calls, and would
-//! copy a message of two kilobytes from layer to layer. The generated clients and servers use this module instead.
+//! copy a message of two kilobytes from layer to layer. In the generated clients and servers, each unary call is one
+//! line that uses this module (`proto/generator/src/unary_calls.rs`).
 //!
 //! Invariant: callers notice no difference, also in errors.
 //! Deliberately not here: streams, whose public types name their messages (`codec.rs`).
+
+use std::{convert::Infallible, pin::Pin, sync::Arc};
 
 use prost::{
     Message,
     bytes::{Buf as _, BufMut as _, Bytes},
 };
 use tonic::{
-    Request, Response, Status,
+    GrpcMethod, Request, Response, Status,
     body::Body,
     client::{Grpc, GrpcService},
-    codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    codegen::{Body as HttpBody, BoxFuture, StdError, http::uri::PathAndQuery},
+    codec::{BufferSettings, Codec, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf, Encoder},
+    codegen::{
+        Body as HttpBody, BoxFuture, StdError,
+        http::{self, uri::PathAndQuery},
+    },
     server::UnaryService,
 };
 
 /// The codec for messages that are already encoded.
-#[derive(Default)]
-pub struct Unchanged;
+struct Unchanged;
 
 impl Codec for Unchanged {
     type Encode = Vec<u8>;
@@ -70,12 +75,11 @@ fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Makes a call as a client.
+/// Makes the call at `path`, such as `/skein.v1.NodeService/GetNode`, as a client.
 pub async fn call<T, Sent: Message, Received: Message + Default>(
     client: &mut Grpc<T>,
+    path: &'static str,
     request: Request<Sent>,
-    path: PathAndQuery,
-    codec: Unchanged,
 ) -> Result<Response<Received>, Status>
 where
     T: GrpcService<Body>,
@@ -83,25 +87,79 @@ where
     <T::ResponseBody as HttpBody>::Error: Into<StdError>,
 {
     let request = request.map(|message| message.encode_to_vec());
-    let (metadata, bytes, extensions) = client.unary(request, path, codec).await?.into_parts();
+    let (metadata, bytes, extensions) = send(client, path, request).await?.into_parts();
     Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
+}
+
+async fn send<T>(
+    client: &mut Grpc<T>,
+    path: &'static str,
+    mut request: Request<Vec<u8>>,
+) -> Result<Response<Bytes>, Status>
+where
+    T: GrpcService<Body>,
+    T::ResponseBody: HttpBody + Send + 'static,
+    <T::ResponseBody as HttpBody>::Error: Into<StdError>,
+{
+    let not_ready = |error: T::Error| Status::unknown(format!("Service was not ready: {}", error.into()));
+    client.ready().await.map_err(not_ready)?;
+    // Interceptors learn from this extension which call they see.
+    let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
+    request.extensions_mut().insert(GrpcMethod::new(service, method));
+    client.unary(request, PathAndQuery::from_static(path), Unchanged).await
+}
+
+/// A method of the trait that a server implements.
+type Method<T, Received, Sent> =
+    for<'a> fn(
+        &'a T,
+        Request<Received>,
+    ) -> Pin<Box<dyn Future<Output = Result<Response<Sent>, Status>> + Send + 'a>>;
+
+/// The settings of a generated server.
+pub struct Server {
+    pub accept_compression: EnabledCompressionEncodings,
+    pub send_compression: EnabledCompressionEncodings,
+    pub max_decoding_size: Option<usize>,
+    pub max_encoding_size: Option<usize>,
+}
+
+impl Server {
+    pub fn answer<B>(
+        self,
+        request: http::Request<B>,
+        handler: Handler,
+    ) -> BoxFuture<http::Response<Body>, Infallible>
+    where
+        B: HttpBody<Error: Into<StdError> + Send> + Send + 'static,
+    {
+        let mut server = tonic::server::Grpc::new(Unchanged)
+            .apply_compression_config(self.accept_compression, self.send_compression)
+            .apply_max_message_size_config(self.max_decoding_size, self.max_encoding_size);
+        Box::pin(async move { Ok(server.unary(handler, request).await) })
+    }
 }
 
 type Answer = BoxFuture<Response<Vec<u8>>, Status>;
 
-/// Answers one call of a server. Its type does not depend on the call.
-pub struct Handler(Box<dyn FnMut(Request<Bytes>) -> Result<Answer, Status> + Send>);
+/// Runs one method of a server. Its type does not depend on the method.
+pub struct Handler(Box<dyn Fn(Request<Bytes>) -> Answer + Send>);
 
 impl Handler {
-    pub fn new<Received, S>(mut method: S) -> Self
+    pub fn new<T, Received, Sent>(service: &Arc<T>, method: Method<T, Received, Sent>) -> Self
     where
-        Received: Message + Default,
-        S: UnaryService<Received, Response: Message, Future: Send + 'static> + Send + 'static,
+        T: Send + Sync + 'static,
+        Received: Message + Default + 'static,
+        Sent: Message + 'static,
     {
+        let service = Arc::clone(service);
         Self(Box::new(move |request| {
-            let (metadata, extensions, bytes) = request.into_parts();
-            let answer = method.call(Request::from_parts(metadata, extensions, decode(bytes)?));
-            Ok(Box::pin(async move { Ok(answer.await?.map(|message| message.encode_to_vec())) }))
+            let service = Arc::clone(&service);
+            Box::pin(async move {
+                let (metadata, extensions, bytes) = request.into_parts();
+                let answer = method(&service, Request::from_parts(metadata, extensions, decode(bytes)?));
+                Ok(answer.await?.map(|message| message.encode_to_vec()))
+            })
         }))
     }
 }
@@ -111,37 +169,9 @@ impl UnaryService<Bytes> for Handler {
     type Future = Answer;
 
     fn call(&mut self, request: Request<Bytes>) -> Answer {
-        (self.0)(request).unwrap_or_else(|status| Box::pin(std::future::ready(Err(status))))
+        (self.0)(request)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::task::{Context, Poll, Waker};
-
-    use super::*;
-
-    struct Shout;
-
-    impl UnaryService<String> for Shout {
-        type Response = String;
-        type Future = std::future::Ready<Result<Response<String>, Status>>;
-
-        fn call(&mut self, request: Request<String>) -> Self::Future {
-            std::future::ready(Ok(Response::new(request.into_inner().to_uppercase())))
-        }
-    }
-
-    #[test]
-    fn a_request_is_answered_or_refused_as_unreadable() {
-        let answer = |bytes: Vec<u8>| {
-            let mut answer = Handler::new(Shout).call(Request::new(bytes.into()));
-            let Poll::Ready(answer) = answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
-                unreachable!("nothing waits")
-            };
-            answer.map(Response::into_inner).map_err(|status| status.code())
-        };
-        assert_eq!(answer("web".to_owned().encode_to_vec()), Ok("WEB".to_owned().encode_to_vec()));
-        assert_eq!(answer(vec![0xff]), Err(tonic::Code::Internal));
-    }
-}
+mod tests;

@@ -4,6 +4,7 @@
 //! Invariant: a call that declares no access is an error.
 
 mod sources;
+mod unary_calls;
 
 use std::{
     collections::BTreeMap,
@@ -12,16 +13,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use protox::prost_reflect::{DescriptorPool, Value};
+use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor, Value};
 
 /// Users implement this service; masters call it.
 const CALLED_BY_MASTERS: &str = "skein.v1.MetricSource";
 const CODEC: &str = "crate::codec::SmallBuffers";
-/// How tonic's clients and servers make a unary call, and how ours do (`proto/src/unary.rs`).
-const UNARY_CALLS: [(&str, &str); 2] = [
-    ("self.inner.unary(req,", "crate::unary::call(&mut self.inner, req,"),
-    ("grpc.unary(method,", "grpc.unary(crate::unary::Handler::new(method),"),
-];
 
 fn main() -> Result<(), Box<dyn Error>> {
     generate(&root(), &root().join("generated"))
@@ -55,26 +51,28 @@ fn generate(root: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     ] {
         configured = configured.boxed(format!(".skein.v1.{seldom}"));
     }
-    configured.compile_fds(compiler.file_descriptor_set())?;
+    // The standard derive prints the same as prost's, which compiles a helper function for each field.
+    let messages: Vec<_> = compiler.descriptor_pool().all_messages().filter(has_plain_fields).collect();
+    let names = messages.iter().map(|message| format!(".{}", message.full_name()));
+    for name in names.clone() {
+        configured = configured.message_attribute(name, "#[derive(Debug)]");
+    }
+    configured.skip_debug(names).compile_fds(compiler.file_descriptor_set())?;
     let code = out.join("skein.v1.rs");
-    fs::write(&code, with_shared_unary_code(&fs::read_to_string(&code)?))?;
+    fs::write(&code, unary_calls::shortened(&fs::read_to_string(&code)?)?)?;
     tonic_prost_build::configure().out_dir(out).compile_fds(protox::compile(external?, [root])?)?;
     // Last, so that `skein-proto` does not compile after an error.
     fs::write(out.join(sources::CHECKSUM_FILE), sources::checksum(root)? + "\n")?;
     Ok(())
 }
 
-/// The code of each call names its codec, and then makes the call.
-fn with_shared_unary_code(code: &str) -> String {
-    let mut calls = code.split(CODEC);
-    let mut changed = calls.next().unwrap_or_default().to_owned();
-    for call in calls {
-        match UNARY_CALLS.iter().find(|(tonic, _)| call.contains(tonic)) {
-            Some((tonic, own)) => changed.extend(["crate::unary::Unchanged", &call.replace(tonic, own)]),
-            None => changed.extend([CODEC, call]),
-        }
-    }
-    changed
+/// Fields of enums are stored as numbers, so only prost can print their names. Settings for a message also apply to
+/// the types inside it.
+fn has_plain_fields(message: &MessageDescriptor) -> bool {
+    message.fields().all(|field| !matches!(field.kind(), Kind::Enum(_)))
+        && message.oneofs().all(|oneof| oneof.is_synthetic())
+        && message.child_enums().next().is_none()
+        && message.child_messages().all(|child| child.is_map_entry() && has_plain_fields(&child))
 }
 
 /// The path of each call with the number of its access and whether it answers with a stream, sorted by path.
