@@ -53,7 +53,7 @@ impl App {
     pub fn print_list<T: Row>(&self, items: &[T]) -> Result<(), Failure> {
         let format =
             if self.terminal.quiet && self.format == Format::Table { Format::Name } else { self.format };
-        output::print(&self.terminal, items, format)
+        Ok(self.terminal.print_list(items, format)?)
     }
 
     /// Prints one object in the format of `-o`.

@@ -14,12 +14,10 @@ use crate::{
     failure::{Obstacle, Unreached},
     output::{
         instance::{NOT_READY, is_over, is_ready, is_wanted, message, phase},
-        text,
+        service::rollout,
+        text::{self, with_reason},
     },
 };
-
-/// Longer explanations are cut, so that each fits on one line.
-const LONGEST_REASON: usize = 160;
 
 /// The progress of one goal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,19 +132,6 @@ fn has_completed(service: &Service) -> bool {
     })
 }
 
-/// Describes a rollout that is not complete.
-pub fn rollout(service: &Service) -> Option<String> {
-    let rollout = service.rollout.as_ref()?;
-    let what = if rollout.is_rollback { "rollback" } else { "rollout" };
-    let text = match rollout.phase() {
-        RolloutPhase::Completed | RolloutPhase::Unspecified => return None,
-        RolloutPhase::Running => format!("{what} in progress"),
-        RolloutPhase::AwaitingPromotion => format!("{what} waits for promotion"),
-        RolloutPhase::Paused => format!("{what} paused"),
-    };
-    Some(with_reason(&text, &rollout.reason))
-}
-
 /// Explains why a rollout does not continue by itself, and names the command that continues it.
 fn stuck(name: &str, generation: u64, service: &Service) -> Option<Unreached> {
     let rollout = service.rollout.as_ref()?;
@@ -242,13 +227,6 @@ fn parts(instances: &[&Instance]) -> Vec<String> {
         with_reason(&format!("{count} {word}"), &reason)
     };
     groups.into_iter().map(part).collect()
-}
-
-fn with_reason(what: &str, reason: &str) -> String {
-    if reason.is_empty() {
-        return what.to_owned();
-    }
-    format!("{what}: {}", crate::terminal::shorten(&crate::terminal::printable(reason), LONGEST_REASON))
 }
 
 /// Returns the progress of a service that is being removed.

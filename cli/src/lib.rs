@@ -1,7 +1,7 @@
 //! The `skein` command.
 //!
-//! Invariant: this crate is only a client. It depends on the API and the common types, never on the code of masters or
-//! agents.
+//! Invariant: this crate reaches a cluster only through the public API.
+//! Deliberately not here: Compose files (`cli/compose`), tables and JSON (`cli/output`), replays (`cli/simulator`).
 
 pub mod api;
 pub mod app;
@@ -19,14 +19,13 @@ mod formation;
 mod live;
 pub mod masters;
 mod names;
-pub mod output;
 mod progress;
-mod swarm;
 mod target;
 pub mod terminal;
 pub mod watch;
 
 pub use skein_compose::{self as compose, suggest};
+pub use skein_output as output;
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf, rc::Rc};
 

@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     app::App,
     failure::Failure,
+    output::text::shorten,
     output::{self, Format, Row, table, text},
-    terminal::shorten,
     watch::{Instances, Nodes, Services, Watch},
 };
 
@@ -152,8 +152,9 @@ impl Screen {
         let rows = table::rows(items, wide, text::now());
         let mut text = String::new();
         if self.widths.is_empty() {
-            self.widths = table::widths::<T>(&rows, wide);
-            text.push_str(&table::line(&table::titles::<T>(wide), &self.widths, None));
+            let titles = table::titles(T::COLUMNS, wide);
+            self.widths = table::widths(&titles, &rows);
+            text.push_str(&table::line(&titles, &self.widths, None));
         }
         let mut known = BTreeMap::new();
         for (item, row) in items.iter().zip(&rows) {

@@ -13,12 +13,12 @@ use crate::{
     app::App,
     convergence::{GoalStatus, of_drained, of_removed, of_running},
     failure::{Failure, Obstacle, Unreached},
+    output::text::shorten,
     output::{
         self, Format,
         instance::{is_over, is_wanted},
         service::name,
     },
-    terminal::shorten,
     watch::{Instances, News, Watch},
 };
 

@@ -10,6 +10,8 @@ use std::{
 use rustix::io::Errno;
 use tokio::{io::Interest, net::unix::pipe};
 
+use crate::output::{self, Format, Row, text};
+
 pub struct Terminal {
     out: RefCell<Box<dyn Write>>,
     err: RefCell<Box<dyn Write>>,
@@ -77,6 +79,14 @@ impl Terminal {
         self.print(&format!("{text}\n"))
     }
 
+    /// Writes a list, cut to the width of the terminal.
+    ///
+    /// # Errors
+    /// When standard output is closed or full.
+    pub fn print_list<T: Row>(&self, items: &[T], format: Format) -> io::Result<()> {
+        self.print(&output::render(items, format, text::now(), self.width.filter(|_| self.out_is_terminal)))
+    }
+
     /// Returns once the reader of standard output has gone away, as `head` does. Never returns for a terminal or a
     /// file.
     pub async fn closed(&self) {
@@ -117,19 +127,4 @@ impl Terminal {
         let _ = err.write_all(bytes);
         let _ = err.flush();
     }
-}
-
-/// Replaces control characters, so that output of a container or a peer cannot control the terminal.
-pub fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\t' { ' ' } else { c }).collect()
-}
-
-/// Cuts text to this number of characters, and marks the cut with an ellipsis.
-pub fn shorten(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
-        return text.to_owned();
-    }
-    let mut short: String = text.chars().take(width.saturating_sub(1)).collect();
-    short.push('…');
-    short
 }

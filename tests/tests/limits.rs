@@ -19,6 +19,8 @@ const CRATES: &[&str] = &[
     "agent/balancer/src",
     "cli/src",
     "cli/compose/src",
+    "cli/output/src",
+    "cli/simulator/src",
     "master/consensus/src",
 ];
 

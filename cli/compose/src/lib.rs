@@ -40,6 +40,7 @@ mod schedule;
 mod service;
 mod substitute_variables;
 pub mod suggest;
+pub mod swarm;
 mod variable_values;
 mod volumes;
 pub mod write_yaml;

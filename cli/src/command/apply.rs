@@ -20,8 +20,8 @@ use crate::{
     compose_files,
     failure::Failure,
     output::service::{is_run, name},
+    output::text::printable,
     progress::{self, Goal, WaitArgs},
-    terminal::printable,
 };
 
 const DEPENDENCIES: &str = "spec.depends_on";

@@ -22,7 +22,7 @@ use crate::{
     failure::Failure,
     files,
     masters::parse_address,
-    output::{self, Column, Format, Row, column},
+    output::{Column, Format, Row, column},
     suggest, target,
     terminal::Terminal,
 };
@@ -214,7 +214,7 @@ impl Contexts {
 pub fn run(terminal: &Terminal, format: Format, path: &Path, command: Command) -> Result<(), Failure> {
     let mut contexts = load(path)?;
     let said = match command {
-        Command::Ls(_) => return output::print(terminal, &contexts.rows(), format),
+        Command::Ls(_) => return Ok(terminal.print_list(&contexts.rows(), format)?),
         Command::Use(args) => {
             contexts.get(Some(&args.name))?;
             contexts.current = Some(args.name.clone());

@@ -91,7 +91,7 @@ impl<'a> Printer<'a> {
             Format::Name => event.name() + "\n",
             Format::Table | Format::Wide => {
                 let rows = table::rows(&[event], wide, text::now());
-                let widths = table::widths::<Event>(&rows, wide);
+                let widths = table::widths(&table::titles(Event::COLUMNS, wide), &rows);
                 self.widths.resize(widths.len(), 0);
                 for (known, width) in self.widths.iter_mut().zip(widths) {
                     *known = width.max(*known);

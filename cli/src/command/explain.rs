@@ -3,15 +3,13 @@
 use std::fmt::Write as _;
 
 use clap_complete::ArgValueCompleter;
-use serde_json::Value;
-use skein_common::Timestamp;
-use skein_proto::v1::{ExplainResponse, NodeScore, Strategy};
+use skein_proto::v1::{ExplainResponse, Strategy};
 
 use crate::{
     app::App,
     completion,
     failure::Failure,
-    output::{Column, Format, Row, column, json, pretty, table, text, yaml},
+    output::{Format, json, pretty, table, text, yaml},
 };
 
 /// Explain decisions of the scheduler
@@ -84,46 +82,10 @@ fn tell(explained: &ExplainResponse) -> String {
     told
 }
 
-impl Row for NodeScore {
-    const COLUMNS: &'static [Column] = &[
-        column("NODE"),
-        column("SCORE"),
-        column("PREFERENCES"),
-        column("RESOURCES"),
-        column("FAILURES"),
-        column("IMAGE"),
-        column("USAGE"),
-        column("INSTANCES"),
-        column("DISADVANTAGE"),
-    ];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        vec![
-            self.node_name.clone(),
-            // The priority is left out, because it is the same on every node.
-            format!("{:.4}", self.constraints + self.resources),
-            format!("{:.1}", self.constraints),
-            format!("{:.4}", self.resources),
-            self.recent_failures.to_string(),
-            // The masters infer this from other instances of the service, because agents do not report images.
-            if self.image_missing { "unknown" } else { "present" }.to_owned(),
-            format!("{} %", self.busy_percent),
-            self.instances.to_string(),
-            self.behind.clone(),
-        ]
-    }
-
-    fn name(&self) -> String {
-        self.node_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("NodeScore", self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use skein_proto::v1::NodeScore;
+
     use super::*;
 
     #[test]

@@ -2,24 +2,17 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-use skein_common::Timestamp;
-use skein_proto::v1::{MetricCurve, MetricName, QueryMetricsResponse};
+use skein_proto::v1::{MetricCurve, QueryMetricsResponse};
 
 use crate::{
     app::App,
     failure::Failure,
     output::{
-        Column, Format, Row,
+        Format,
         chart::{self, Bar},
-        column, json, pretty, text, wide, yaml,
+        json, pretty, text, yaml,
     },
 };
-
-/// The label that contains the name of a series.
-const NAME: &str = "__name__";
-/// Width of a chart in a table, in characters.
-const CURVE: usize = 24;
 
 /// Query the metrics of the last hour
 ///
@@ -127,62 +120,4 @@ fn drawn(curve: &MetricCurve, answer: &QueryMetricsResponse) -> String {
     }
     let shown = bars.len().min(chart::WIDTH);
     chart::of_last(&bars, 0.0, &format!("the last {shown} values, {} apart", text::duration(step)))
-}
-
-/// `name{label="value"}`.
-fn series(curve: &MetricCurve) -> String {
-    let mut labels: Vec<_> = curve.labels.iter().filter(|(name, _)| *name != NAME).collect();
-    labels.sort();
-    let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
-    let name = curve.labels.get(NAME).map_or("", String::as_str);
-    if labels.is_empty() { name.to_owned() } else { format!("{name}{{{}}}", labels.join(",")) }
-}
-
-impl Row for MetricCurve {
-    /// The name of the series is the last column, because it may be long.
-    const COLUMNS: &'static [Column] =
-        &[column("NOW"), column("MIN"), column("MAX"), column("CHART"), column("SERIES")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let finite = || self.values.iter().copied().filter(|value| !value.is_nan());
-        let shown = |value: Option<f64>| text::number(value.unwrap_or(f64::NAN));
-        vec![
-            shown(self.values.last().copied()),
-            shown(finite().reduce(f64::min)),
-            shown(finite().reduce(f64::max)),
-            chart::curve(&self.values, CURVE, None),
-            series(self),
-        ]
-    }
-
-    fn name(&self) -> String {
-        series(self)
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("MetricCurve", self)
-    }
-}
-
-impl Row for MetricName {
-    const COLUMNS: &'static [Column] =
-        &[column("NAME"), column("KIND"), column("UNIT"), wide("LABELS"), column("MEANING")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        vec![
-            self.name.clone(),
-            self.kind.clone(),
-            self.unit.clone(),
-            self.labels.join(","),
-            self.help.clone(),
-        ]
-    }
-
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("MetricName", self)
-    }
 }

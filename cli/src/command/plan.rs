@@ -282,10 +282,10 @@ fn lines(plan: &Plan, args: &Args) -> String {
     {
         text.push_str(&format!("{} {} would be {}\n", step.action.mark(), step.name, step.action.words()));
         for one in &step.instances {
-            text.push_str(&format!("{}\n", crate::terminal::printable(&instance(one))));
+            text.push_str(&format!("{}\n", crate::output::text::printable(&instance(one))));
         }
         for change in &step.changes {
-            text.push_str(&format!("    {}\n", crate::terminal::printable(&change.line())));
+            text.push_str(&format!("    {}\n", crate::output::text::printable(&change.line())));
         }
     }
     let count = |actions: &[Action]| steps.iter().filter(|step| actions.contains(&step.action)).count();

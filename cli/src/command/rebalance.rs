@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_proto::v1::{RebalanceGoal, RebalanceMove, RebalanceResponse};
+use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
     completion,
     failure::{Failure, Obstacle, Unreached},
-    output::{Column, Format, Row, column, json},
+    output::{Column, Format, Row, json},
     progress::{self, WaitArgs},
 };
 
@@ -133,30 +133,5 @@ impl Row for Whole {
 
     fn json(&self) -> Value {
         json::of_message("RebalanceResponse", &self.0)
-    }
-}
-
-impl Row for RebalanceMove {
-    const COLUMNS: &'static [Column] =
-        &[column("INSTANCE"), column("FROM"), column("TO"), column("GAIN"), column("ORDER"), column("WHY")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let order = if self.start_first { "start first" } else { "stop first" };
-        vec![
-            self.instance_name.clone(),
-            self.from_node_name.clone(),
-            self.to_node_name.clone(),
-            format!("{} %", self.gain_percent),
-            order.to_owned(),
-            self.reason.clone(),
-        ]
-    }
-
-    fn name(&self) -> String {
-        self.instance_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("RebalanceMove", self)
     }
 }

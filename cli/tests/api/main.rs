@@ -16,6 +16,7 @@ mod process;
 mod rebalance;
 mod retry;
 mod secrets;
+mod simulate;
 mod swarm;
 mod volumes;
 mod wait;

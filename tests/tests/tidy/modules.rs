@@ -13,6 +13,8 @@ const CRATES: &[&str] = &[
     "agent",
     "agent/balancer",
     "agent/core",
+    "cli/output",
+    "cli/simulator",
     "common",
     "common/security",
     "common/shell",

@@ -11,8 +11,8 @@ use super::Args;
 use crate::{
     app::App,
     failure::Failure,
+    output::text::printable,
     output::{self, Format, text},
-    terminal::printable,
 };
 
 /// Seconds and nanoseconds.

@@ -23,7 +23,7 @@ use crate::{
     failure::{Attempt, Failure},
     masters::{Repeat, Search},
     output::instance::phase,
-    terminal::printable,
+    output::text::printable,
     watch::{Instances, News, Watch},
 };
 

@@ -1,41 +1,11 @@
-//! `skein simulate alert`: replays a recorded series through alert rules, with the evaluation code of the masters.
-//!
-//! Invariant: at each point in time the rules see only what the leader would have seen, never later values. A firing is
-//! correct if it overlaps a labelled window, and a window is found if a firing overlaps it.
+//! `skein simulate alert`: replays a recorded series through alert rules.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::path::PathBuf;
 
-use serde_json::{Value, json};
-use skein_common::{
-    Revision, Timestamp,
-    alert::{AlertConfig, AlertPhase},
-};
-use skein_master_metrics::{
-    alerting::{RuleSet, Warmth, judge},
-    expression::Source,
-    series::{Labels, Sample, Selector, Series, SeriesLimits, SeriesStore},
-};
-use skein_master_state::{ClusterState, Command, CommandKind, alerts::AlertPass, command::Actor};
+use skein_simulator::alert::{self, Recording, Span, figures, replay, table};
 
-use super::{
-    notation::DateOrder,
-    sheet::{self, Sheet},
-};
-use crate::{
-    compose::alerts::AlertFile,
-    failure::Failure,
-    output::{Format, pretty, yaml},
-    terminal::Terminal,
-};
-
-/// Name of the series in expressions.
-const NAME: &str = "series";
-const KEEP: Duration = Duration::from_hours(24 * 8);
-const MAX_ROWS: usize = 1_000_000;
+use super::{Input, print};
+use crate::{compose::alerts::AlertFile, failure::Failure, output::Format, terminal::Terminal};
 
 /// Replay a series through rules of alerts, and show when they would have fired
 ///
@@ -63,208 +33,20 @@ pub struct Args {
     json: bool,
 }
 
-type Span = (Timestamp, Timestamp);
-
-/// The result of one rule.
-struct Report {
-    rule: String,
-    firings: Vec<Span>,
-}
-
-/// # Errors
-/// When a file cannot be read or contains invalid data, or standard output is closed.
 pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failure> {
-    let rows = rows(terminal, &args.series)?;
-    let rules = sheet::text(&args.rules).map_err(Failure::Usage)?;
-    let file = AlertFile::read(&args.rules.display().to_string(), &rules).map_err(Failure::File)?;
+    let series = Recording::read(Input::read(&args.series)?.file()).map_err(Failure::Usage)?;
+    series.notes.iter().for_each(|note| terminal.note(note));
+    let rules = Input::read(&args.rules)?;
+    let rules = AlertFile::read(&rules.name, &rules.text).map_err(Failure::File)?;
     let windows = windows(args)?;
-    let reports = replay(&file.config, &rows);
-    let text = match if args.json { Format::Json } else { format } {
-        Format::Json | Format::Name => pretty(&figures(&reports, windows.as_deref())),
-        Format::Yaml => yaml::render(&figures(&reports, windows.as_deref())),
-        Format::Table | Format::Wide => table(&reports, windows.as_deref()),
-    };
-    Ok(terminal.print(&text)?)
-}
-
-fn rows(terminal: &Terminal, path: &Path) -> Result<Vec<(Timestamp, f64)>, Failure> {
-    let sheet::Series { rows, notes } = Sheet::read_series(path, MAX_ROWS).map_err(Failure::Usage)?;
-    notes.iter().for_each(|note| terminal.note(note));
-    let mut series: Vec<(Timestamp, f64)> = Vec::with_capacity(rows.len());
-    for (_, at, value) in rows {
-        // Real files contain repeated and misplaced lines, which are skipped.
-        if series.last().is_none_or(|(last, _)| *last < at) {
-            series.push((at, value));
-        }
-    }
-    if series.len() < 2 {
-        let message = format!("{}: a series has at least two values, below a row of names", path.display());
-        return Err(Failure::Usage(message));
-    }
-    Ok(series)
+    let (reports, windows) = (replay(&rules.config, &series.values), windows.as_deref());
+    let format = if args.json { Format::Json } else { format };
+    print(terminal, format, &figures(&reports, windows), &table(&reports, windows))
 }
 
 fn windows(args: &Args) -> Result<Option<Vec<Span>>, Failure> {
     let Some(path) = &args.windows else { return Ok(None) };
-    let wrong = |what: String| Failure::Usage(format!("{}: {what}", path.display()));
-    let known: Value = serde_json::from_str(&sheet::text(path).map_err(Failure::Usage)?)
-        .map_err(|error| wrong(error.to_string()))?;
-    let file = args.series.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let name = args.name.clone().unwrap_or(file);
-    let found = known.as_object().and_then(|known| known.iter().find(|(key, _)| key.ends_with(&name)));
-    let Some((_, found)) = found else { return Err(wrong(format!("there is no {name:?}"))) };
-    let span = |window: &Value| -> Result<Span, Failure> {
-        let at = |index: usize| {
-            let text = window.get(index).and_then(Value::as_str).unwrap_or_default();
-            DateOrder::Year.read(text.split('.').next().unwrap_or_default()).map_err(wrong)
-        };
-        Ok((at(0)?, at(1)?))
-    };
-    found.as_array().into_iter().flatten().map(span).collect::<Result<_, _>>().map(Some)
-}
-
-/// Recorded values may be minutes apart, so the lookback is longer than usual, and each value lasts until the next one.
-struct Sparse(SeriesStore, Duration);
-
-impl Source for Sparse {
-    fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series> {
-        self.0.find(selector, from, to, is_now)
-    }
-
-    fn lookback(&self) -> Duration {
-        self.1
-    }
-}
-
-fn replay(config: &AlertConfig, rows: &[(Timestamp, f64)]) -> Vec<Report> {
-    let mut state = ClusterState::default();
-    let config =
-        AlertConfig { rules: config.rules.clone(), disabled: vec!["*".to_owned()], ..AlertConfig::default() };
-    let rules = RuleSet::of(&config);
-    let mut reports: Vec<Report> =
-        config.rules.iter().map(|rule| Report { rule: rule.name.clone(), firings: Vec::new() }).collect();
-    let mut revision = Revision(0);
-    let mut apply = |state: &mut ClusterState, at, kind| {
-        revision.0 += 1;
-        let _ = state.apply(revision, &Command { request: None, at, actor: Actor::User, kind });
-    };
-    let Some((start, _)) = rows.first().copied() else { return reports };
-    apply(&mut state, start, CommandKind::ConfigureAlerts { expected: None, config: Arc::new(config) });
-    let step = rows.windows(2).filter_map(|pair| Some(pair.get(1)?.0.since(pair.first()?.0))).min();
-    let limits = SeriesLimits { keep: KEEP, ..SeriesLimits::default() };
-    let mut source = Sparse(SeriesStore::new(limits), step.unwrap_or_default() * 2);
-    let warmth = Warmth { recording_since: Timestamp::default() };
-    for (at, value) in rows {
-        source.0.record(*at, [Sample { name: NAME, labels: Labels::default(), value: *value }]);
-        let steps = judge(state.alerts(), &rules, &source, *at, warmth).steps;
-        if !steps.is_empty() {
-            apply(&mut state, *at, CommandKind::Alerts(AlertPass { steps, ..AlertPass::default() }));
-        }
-        for report in &mut reports {
-            let firing = state
-                .alerts()
-                .alerts()
-                .find(|alert| alert.rule() == report.rule && alert.phase == AlertPhase::Firing);
-            let Some(began) = firing.and_then(|alert| alert.fired_at) else { continue };
-            match report.firings.last_mut() {
-                Some((from, to)) if *from == began => *to = *at,
-                _ => report.firings.push((began, *at)),
-            }
-        }
-    }
-    reports
-}
-
-const fn overlaps(one: Span, other: Span) -> bool {
-    one.0.unix_ms() <= other.1.unix_ms() && other.0.unix_ms() <= one.1.unix_ms()
-}
-
-/// Returns the numbers of correct firings and of found windows.
-fn hits(report: &Report, windows: &[Span]) -> (usize, usize) {
-    let right =
-        report.firings.iter().filter(|firing| windows.iter().any(|window| overlaps(**firing, *window)));
-    let found =
-        windows.iter().filter(|window| report.firings.iter().any(|firing| overlaps(*firing, **window)));
-    (right.count(), found.count())
-}
-
-/// Returns `None` if `whole` is 0.
-fn share(part: usize, whole: usize) -> Option<f64> {
-    #[allow(clippy::cast_precision_loss)] // Never that many.
-    (whole > 0).then(|| (part as f64 / whole as f64 * 1000.0).round() / 1000.0)
-}
-
-/// Scripts rely on these names, so they must not change.
-fn figures(reports: &[Report], windows: Option<&[Span]>) -> Value {
-    let one = |report: &Report| {
-        let firings: Vec<Value> =
-            report.firings.iter().map(|(from, to)| json!([from.to_string(), to.to_string()])).collect();
-        let mut figures = json!({ "rule": report.rule, "firings": firings });
-        if let Some(windows) = windows {
-            let (right, found) = hits(report, windows);
-            figures["windows"] = json!(windows.len());
-            figures["precision"] = json!(share(right, report.firings.len()));
-            figures["recall"] = json!(share(found, windows.len()));
-        }
-        figures
-    };
-    reports.iter().map(one).collect()
-}
-
-fn table(reports: &[Report], windows: Option<&[Span]>) -> String {
-    let mut text = String::new();
-    for report in reports {
-        let count = report.firings.len();
-        text.push_str(&format!("{}: fired {count} time(s)", report.rule));
-        if let Some(windows) = windows {
-            let (right, found) = hits(report, windows);
-            let percent = |part, whole| {
-                share(part, whole).map_or_else(|| "-".to_owned(), |share| format!("{:.0} %", share * 100.0))
-            };
-            text.push_str(&format!(
-                ", precision {} ({right} of {count}), recall {} ({found} of {})",
-                percent(right, count),
-                percent(found, windows.len()),
-                windows.len()
-            ));
-        }
-        text.push('\n');
-        for firing in &report.firings {
-            let right = windows.map(|windows| windows.iter().any(|window| overlaps(*firing, *window)));
-            let mark = match right {
-                None => "",
-                Some(true) => "  in a window",
-                Some(false) => "  outside",
-            };
-            text.push_str(&format!("  {} to {}{mark}\n", firing.0, firing.1));
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_jump_is_found_and_counted() {
-        let mut rows = Vec::new();
-        for minute in 0..600u64 {
-            let value = if (300..330).contains(&minute) { 50.0 } else { 10.0 };
-            rows.push((Timestamp::from_unix_ms((1_000_000 + minute) * 60_000), value));
-        }
-        let text = "rules:\n  - {alert: High, expr: series > 40, for: 5m}\n  - {alert: Never, expr: series > 90}\n  - {alert: Jump, expr: 'abs(series - avg_over_time(series[1h] offset 1m)) > 20'}\n";
-        let file = AlertFile::read("f", text).unwrap();
-        let reports = replay(&file.config, &rows);
-        let at = |minute: u64| Timestamp::from_unix_ms((1_000_000 + minute) * 60_000);
-        assert_eq!(reports[0].firings, [(at(305), at(329))]);
-        assert_eq!(reports[1].firings, []);
-        assert_eq!(reports[2].firings.first().map(|firing| firing.0), Some(at(300)));
-        let windows = [(at(290), at(340)), (at(500), at(510))];
-        assert_eq!((hits(&reports[0], &windows), hits(&reports[1], &windows)), ((1, 1), (0, 0)));
-        let shown = figures(&reports, Some(&windows));
-        assert_eq!((&shown[0]["precision"], &shown[0]["recall"]), (&json!(1.0), &json!(0.5)));
-        assert_eq!(shown[1]["precision"], Value::Null);
-        assert!(table(&reports, Some(&windows)).contains("precision 100 % (1 of 1), recall 50 % (1 of 2)"));
-    }
+    let file = args.series.file_name().unwrap_or_default().to_string_lossy();
+    let name = args.name.as_deref().unwrap_or(&file);
+    alert::windows(Input::read(path)?.file(), name).map(Some).map_err(Failure::Usage)
 }

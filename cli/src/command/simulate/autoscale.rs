@@ -1,31 +1,18 @@
 //! `skein simulate autoscale`: replays a recorded demand through the autoscaler of the masters.
-//!
-//! Invariant: every decision is made by the real autoscaler (`skein_master_autoscaler`). The same input gives the same
-//! output.
-//! Deliberately not here: reading the series (`series`), drawing (`chart`).
-
-mod chart;
-mod reference;
-mod replay;
-mod series;
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use serde_json::json;
 use skein_common::service::{AutoscaleMode, AutoscalePolicy};
-
-use self::{
-    reference::Reference,
-    replay::{Report, Setting},
+use skein_simulator::autoscale::{
+    chart, document,
+    reference::{self, Reference},
+    replay::{self, Setting},
     series::Series,
+    table,
 };
-use super::sheet;
-use crate::{
-    compose,
-    failure::Failure,
-    output::{Format, pretty, yaml},
-    terminal::Terminal,
-};
+
+use super::{Input, print};
+use crate::{compose, failure::Failure, output::Format, terminal::Terminal};
 
 /// Replay a demand through the autoscaler, and show what it would have cost and missed
 ///
@@ -84,11 +71,9 @@ fn mode(text: &str) -> Result<AutoscaleMode, String> {
     })
 }
 
-/// # Errors
-/// When a file cannot be read or contains invalid data, or standard output is closed.
 pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failure> {
     let policy = policy(args)?;
-    let series = Series::read(&args.series).map_err(Failure::Usage)?;
+    let series = Series::read(Input::read(&args.series)?.file()).map_err(Failure::Usage)?;
     series.notes.iter().for_each(|note| terminal.note(note));
     let capacity = args.capacity_per_instance;
     let setting = Setting::new(&policy, capacity, args.start_delay).map_err(Failure::Usage)?;
@@ -109,27 +94,11 @@ pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failu
         let run = |one: Reference| (one.name(), reference::run(one, &setting, &series));
         others.extend(Reference::ALL.map(run));
     }
-    let text = match format {
-        Format::Json | Format::Name => pretty(&document(&report, &others)),
-        Format::Yaml => yaml::render(&document(&report, &others)),
-        Format::Table | Format::Wide => table(policy.mode, &report, &others),
-    };
-    Ok(terminal.print(&text)?)
-}
-
-/// Returns the results of the policy, and of the scalers that it is compared with.
-fn document(report: &Report, others: &[(&str, Report)]) -> serde_json::Value {
-    let mut document = figures(report);
-    if !others.is_empty() {
-        let others = others.iter().map(|(name, report)| ((*name).to_owned(), figures(report)));
-        document["references"] = others.collect::<serde_json::Map<_, _>>().into();
-    }
-    document
+    print(terminal, format, &document(&report, &others), &table(policy.mode, &report, &others))
 }
 
 fn policy(args: &Args) -> Result<AutoscalePolicy, Failure> {
-    let name = args.policy.display().to_string();
-    let text = sheet::text(&args.policy).map_err(Failure::Usage)?;
+    let Input { name, text } = Input::read(&args.policy)?;
     let mut policy = compose::policy(&name, &text).map_err(|found| {
         let lines: Vec<String> = found.iter().map(ToString::to_string).collect();
         Failure::Usage(lines.join("\n"))
@@ -138,41 +107,15 @@ fn policy(args: &Args) -> Result<AutoscalePolicy, Failure> {
     Ok(policy)
 }
 
-/// Scripts rely on these names, so they must not change.
-fn figures(report: &Report) -> serde_json::Value {
-    let round = |value: f64| (value * 10_000.0).round() / 10_000.0;
-    json!({
-        "unserved_percent": round(report.unserved_percent),
-        "minutes_short_percent": round(report.minutes_short_percent),
-        "provisioned_over_demand": round(report.provisioned_over_demand),
-        "actions": report.actions,
-    })
-}
-
-/// Formats the results of the chosen mode beside the others.
-fn table(mode: AutoscaleMode, report: &Report, others: &[(&str, Report)]) -> String {
-    let row = |name: &str, report: &Report| {
-        format!(
-            "{name:<12}{:>10.3} %{:>15.2} %{:>22.3}{:>10}\n",
-            report.unserved_percent,
-            report.minutes_short_percent,
-            report.provisioned_over_demand,
-            report.actions
-        )
-    };
-    let mut text = "MODE          UNSERVED    MINUTES SHORT    PROVISIONED/DEMAND   ACTIONS\n".to_owned();
-    text += &row(mode.name(), report);
-    for (name, other) in others {
-        text += &row(name, other);
-    }
-    for (model, minutes) in &report.trusted {
-        text += &format!("forecast by {model}: {minutes} of {} decisions\n", report.steps);
-    }
-    if let Some(last) = &report.last {
-        text += &format!("last decision: {last}\n");
-    }
-    text
-}
-
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modes_and_delays_are_read() {
+        assert!(mode("fast").unwrap_err().contains("hybrid"));
+        assert_eq!(delay("5"), Ok(Duration::from_secs(300)));
+        assert_eq!(delay("90s"), Ok(Duration::from_secs(90)));
+        assert!(delay("soon").is_err() && delay("9 days").is_err());
+    }
+}

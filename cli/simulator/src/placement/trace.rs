@@ -2,14 +2,15 @@
 //!
 //! Invariant: errors name file, line and column.
 
-use std::path::Path;
-
 use skein_common::{
     Resources,
     placement::{GenericRequest, GenericResource, WHOLE_MILLIS},
 };
 
-use super::sheet::{Row, Sheet};
+use crate::{
+    TextFile,
+    sheet::{Row, Sheet},
+};
 
 /// Columns that distinguish the formats of traces.
 const NODE_FORMS: [&[&str]; 2] =
@@ -26,35 +27,37 @@ const GIB: f64 = 1_073_741_824.0;
 /// Memory of nodes in traces without memory: more than any instance requests.
 const UNLIMITED: u64 = 1 << 50;
 
-pub(super) struct Trace {
-    pub(super) nodes: Vec<TraceNode>,
-    pub(super) instances: Vec<TraceInstances>,
-    pub(super) has_memory: bool,
+pub struct Trace {
+    pub nodes: Vec<TraceNode>,
+    pub instances: Vec<TraceInstances>,
+    pub has_memory: bool,
     /// Resources that instances request and no node has.
-    pub(super) ignored: Vec<String>,
+    pub ignored: Vec<String>,
     /// Notes about skipped rows.
-    pub(super) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
-pub(super) struct TraceNode {
-    pub(super) name: String,
-    pub(super) capacity: Resources,
-    pub(super) generic: Vec<GenericResource>,
+pub struct TraceNode {
+    pub name: String,
+    pub capacity: Resources,
+    pub generic: Vec<GenericResource>,
 }
 
 /// Instances with equal requests. They belong to one service if it has a name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct TraceInstances {
-    pub(super) service: Option<String>,
-    pub(super) count: u32,
-    pub(super) reservation: Resources,
-    pub(super) generic: Vec<GenericRequest>,
-    pub(super) max_per_node: Option<u32>,
-    pub(super) priority: Option<u8>,
+pub struct TraceInstances {
+    pub service: Option<String>,
+    pub count: u32,
+    pub reservation: Resources,
+    pub generic: Vec<GenericRequest>,
+    pub max_per_node: Option<u32>,
+    pub priority: Option<u8>,
 }
 
 impl Trace {
-    pub(super) fn read(nodes: &Path, instances: &Path) -> Result<Self, String> {
+    /// # Errors
+    /// When a file is not a table of a known form.
+    pub fn read(nodes: TextFile<'_>, instances: TextFile<'_>) -> Result<Self, String> {
         let is_known = |forms: &[&[&str]], names: &[String]| {
             forms.iter().any(|form| form.iter().all(|name| names.iter().any(|known| known == name)))
         };
@@ -74,7 +77,7 @@ impl Trace {
     }
 
     /// Returns the number of instances.
-    pub(super) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.instances.iter().map(|instances| u64::from(instances.count)).sum()
     }
 }

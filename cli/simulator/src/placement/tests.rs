@@ -1,23 +1,23 @@
 //! Tests of valid traces, invalid traces, and the results of a replay.
 
-use std::{fs, path::Path};
+use skein_common::placement::Strategy;
 
 use super::*;
+use crate::TextFile;
 
 const NODES: &str = "sn,cpu_milli,memory_mib,gpu,model\na,8000,16384,2,T4\nb,8000,16384,0,\n";
 const INSTANCES: &str = "name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec\n\
     i1,2000,1024,1,500,T4|P100\ni2,2000,1024,1,1000,\ni3,9000,1024,0,0,\ni4,1000,1024,1,500,V100\n";
 
-fn trace(folder: &Path, nodes: &str, instances: &str) -> Result<Trace, String> {
-    let (nodes_file, instances_file) = (folder.join("nodes.csv"), folder.join("instances.csv"));
-    fs::write(&nodes_file, nodes).unwrap();
-    fs::write(&instances_file, instances).unwrap();
-    Trace::read(&nodes_file, &instances_file)
+fn trace(nodes: &str, instances: &str) -> Result<Trace, String> {
+    Trace::read(
+        TextFile { name: "nodes.csv", text: nodes },
+        TextFile { name: "instances.csv", text: instances },
+    )
 }
 
 #[test]
 fn each_form_is_seen_by_its_columns() {
-    let folder = tempfile::tempdir().unwrap();
     let spot = "gpu_model,gpu_capacity_num,cpu_num,node_name\nA,4,192,0\n";
     let dlrm = "instance_sn,role,app_name,cpu_request,gpu_request,rdma_request,memory_request,disk_request,\
         max_instance_per_node\ni0,HN,app_0,12,1,25,120.0,640.0,8\ni1,HN,app_0,12,1,25,120.0,640.0,8\n";
@@ -26,7 +26,7 @@ fn each_form_is_seen_by_its_columns() {
     for (nodes, instances, asked, rejected) in
         [(NODES, INSTANCES, 4, 2), (spot, dlrm, 2, 0), (NODES, jobs, 3, 0), (spot, jobs, 3, 0)]
     {
-        let trace = trace(folder.path(), nodes, instances).unwrap();
+        let trace = trace(nodes, instances).unwrap();
         for strategy in [Strategy::Spread, Strategy::Binpack, Strategy::Balanced] {
             let report = Replay::new(&trace, None).run(strategy).unwrap();
             assert_eq!((report.asked, report.rejected), (asked, rejected), "{strategy} {instances}");
@@ -36,31 +36,21 @@ fn each_form_is_seen_by_its_columns() {
 
 #[test]
 fn what_cannot_be_read_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name).display().to_string();
     let bad_number = NODES.replace("b,8000", "b,eight");
     let short = format!("{INSTANCES}i5,1\n");
     for (nodes, instances, expected) in [
-        (
-            bad_number.as_str(),
-            INSTANCES,
-            format!("{}:3: cpu_milli: \"eight\" is not a whole number", path("nodes.csv")),
-        ),
-        (NODES, short.as_str(), format!("{}:6: 2 columns, the first row has 6", path("instances.csv"))),
-        ("x,y\n1,2\n", INSTANCES, format!("{}:1: the columns x,y are not known", path("nodes.csv"))),
+        (bad_number.as_str(), INSTANCES, "nodes.csv:3: cpu_milli: \"eight\" is not a whole number"),
+        (NODES, short.as_str(), "instances.csv:6: 2 columns, the first row has 6"),
+        ("x,y\n1,2\n", INSTANCES, "nodes.csv:1: the columns x,y are not known"),
     ] {
-        let error = trace(folder.path(), nodes, instances).err().unwrap();
-        assert!(error.starts_with(&expected), "{error}");
+        let error = trace(nodes, instances).err().unwrap();
+        assert!(error.starts_with(expected), "{error}");
     }
-    let missing =
-        Trace::read(&folder.path().join("none.csv"), &folder.path().join("none.csv")).err().unwrap();
-    assert!(missing.contains("none.csv: "), "{missing}");
 }
 
 #[test]
 fn the_protocol_asks_for_130_percent_and_repeats_itself() {
-    let folder = tempfile::tempdir().unwrap();
-    let trace = trace(folder.path(), NODES, INSTANCES).unwrap();
+    let trace = trace(NODES, INSTANCES).unwrap();
     let run = |seed| {
         let report = Replay::new(&trace, Some(Protocol { seed })).run(Strategy::Balanced).unwrap();
         (report.asked, report.rejected, report.gpu_percent_at_100, report.gpu_percent_at_130)
@@ -72,8 +62,7 @@ fn the_protocol_asks_for_130_percent_and_repeats_itself() {
 
 #[test]
 fn the_figures_have_their_agreed_names() {
-    let folder = tempfile::tempdir().unwrap();
-    let trace = trace(folder.path(), NODES, INSTANCES).unwrap();
+    let trace = trace(NODES, INSTANCES).unwrap();
     let value = figures(&Replay::new(&trace, None).run(Strategy::Binpack).unwrap());
     let names: Vec<_> = value.as_object().unwrap().keys().cloned().collect();
     let mut expected = [
@@ -91,12 +80,11 @@ fn the_figures_have_their_agreed_names() {
 
 #[test]
 fn a_count_costs_what_finds_a_place() {
-    let folder = tempfile::tempdir().unwrap();
     let jobs = "cpu,memory,job_id,task_id,instances_num\n1,0.1,1,1,1000000000\n1,0.1,1,1,1000000000\n";
-    let trace = trace(folder.path(), NODES, jobs).unwrap();
+    let trace = trace(NODES, jobs).unwrap();
     let report = Replay::new(&trace, None).run(Strategy::Spread).unwrap();
     assert_eq!((report.asked, report.asked - report.rejected), (2_000_000_000, 16));
     let nothing = jobs.replace("1,0.1,", "0,0,");
-    let trace = self::trace(folder.path(), NODES, &nothing).unwrap();
+    let trace = self::trace(NODES, &nothing).unwrap();
     assert!(trace.count() > MAX_INSTANCES);
 }

@@ -3,11 +3,14 @@
 //! Invariant: there are at least two values, none of them negative, at equal steps. The first two determine the step,
 //! which is at most a minute. The header may be missing.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use skein_common::Timestamp;
 
-use crate::command::simulate::sheet::{self, Sheet};
+use crate::{
+    TextFile,
+    sheet::{self, Sheet},
+};
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// Two years in minutes.
@@ -26,9 +29,9 @@ pub struct Series {
 impl Series {
     /// # Errors
     /// The error, with file and line.
-    pub fn read(path: &Path) -> Result<Self, String> {
-        let sheet::Series { rows, notes } = Sheet::read_series(path, MAX_STEPS)?;
-        let name = path.display();
+    pub fn read(input: TextFile<'_>) -> Result<Self, String> {
+        let sheet::Series { rows, notes } = Sheet::read_series(input, MAX_STEPS)?;
+        let name = input.name;
         let [(_, start, _), (line, second, _), ..] = rows[..] else {
             return Err(format!("{name}:1: a series has at least two values, below a row of names"));
         };

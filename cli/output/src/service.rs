@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use skein_common::Timestamp;
+use skein_compose::STACK_LABEL;
 use skein_proto::v1::{
-    JobPhase, Protocol, PublishMode, Service, ServiceSpec, ServiceStatus, service_spec::Mode,
+    JobPhase, Protocol, PublishMode, RolloutPhase, Service, ServiceSpec, ServiceStatus, service_spec::Mode,
 };
 
 use super::{Column, Row, column, json, text, wide};
-use crate::{compose::STACK_LABEL, convergence};
 
 impl Row for Service {
     const COLUMNS: &'static [Column] = &[
@@ -31,7 +31,7 @@ impl Row for Service {
         let message = if self.deleting {
             "being removed".to_owned()
         } else {
-            let said = convergence::rollout(self)
+            let said = rollout(self)
                 .into_iter()
                 .chain(failure(self))
                 .chain(next(self))
@@ -170,6 +170,19 @@ impl Row for StackSummary {
     fn json(&self) -> Value {
         json!({ "name": self.name, "services": self.services, "ready": self.ready, "desired": self.desired })
     }
+}
+
+/// Describes a rollout that is not complete.
+pub fn rollout(service: &Service) -> Option<String> {
+    let rollout = service.rollout.as_ref()?;
+    let what = if rollout.is_rollback { "rollback" } else { "rollout" };
+    let state = match rollout.phase() {
+        RolloutPhase::Completed | RolloutPhase::Unspecified => return None,
+        RolloutPhase::Running => format!("{what} in progress"),
+        RolloutPhase::AwaitingPromotion => format!("{what} waits for promotion"),
+        RolloutPhase::Paused => format!("{what} paused"),
+    };
+    Some(text::with_reason(&state, &rollout.reason))
 }
 
 #[cfg(test)]

@@ -16,18 +16,18 @@ fn pool() -> &'static DescriptorPool {
 
 /// `name` is the name of the message in `skein.v1`.
 pub fn of_message(name: &str, message: &impl Message) -> Value {
-    serialized(name, message, &SerializeOptions::new())
+    serialized(name, &message.encode_to_vec(), &SerializeOptions::new())
 }
 
 /// Like `of_message`, but with the field names of the .proto files, which field paths also use.
 pub fn with_field_names(name: &str, message: &impl Message) -> Value {
-    serialized(name, message, &SerializeOptions::new().use_proto_field_name(true))
+    serialized(name, &message.encode_to_vec(), &SerializeOptions::new().use_proto_field_name(true))
 }
 
-fn serialized(name: &str, message: &impl Message, options: &SerializeOptions) -> Value {
+fn serialized(name: &str, message: &[u8], options: &SerializeOptions) -> Value {
     let described = || -> Option<Value> {
         let descriptor = pool().get_message_by_name(&format!("skein.v1.{name}"))?;
-        let dynamic = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice()).ok()?;
+        let dynamic = DynamicMessage::decode(descriptor, message).ok()?;
         dynamic.serialize_with_options(serde_json::value::Serializer, options).ok()
     };
     described().unwrap_or_default()

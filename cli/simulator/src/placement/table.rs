@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::{replay::Report, trace::Trace};
 
-pub(super) fn render(trace: &Trace, report: &Report) -> String {
+pub fn table(trace: &Trace, report: &Report) -> String {
     let mut text = String::new();
     let mut row = |name: &str, value: String| {
         let _ = writeln!(text, "{name:<24}{value}");

@@ -1,7 +1,8 @@
-//! Prints results in the format that `-o` selects.
+//! Turns the answers of the API into text, in the format that `-o` selects.
 //!
 //! Invariant: json and yaml are the protobuf JSON of the API, which other gRPC tools also show. A list is an array.
 //! Tables are for people, and their format may change.
+//! Deliberately not here: writing the text (`terminal` in `cli`).
 
 pub mod access;
 pub mod alert;
@@ -12,7 +13,9 @@ pub mod event;
 pub mod instance;
 pub mod instance_event;
 pub mod json;
+pub mod metric;
 pub mod node;
+pub mod placement;
 pub mod pool;
 pub mod recovery;
 pub mod service;
@@ -24,8 +27,6 @@ pub use skein_compose::write_yaml as yaml;
 
 use serde_json::Value;
 use skein_common::Timestamp;
-
-use crate::{failure::Failure, terminal::Terminal};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
@@ -90,18 +91,4 @@ pub fn pretty(value: &Value) -> String {
     let mut text = serde_json::to_string_pretty(value).unwrap_or_default();
     text.push('\n');
     text
-}
-
-/// Prints a list.
-///
-/// # Errors
-/// When standard output is closed.
-pub fn print<T: Row>(terminal: &Terminal, items: &[T], format: Format) -> Result<(), Failure> {
-    terminal.print(&render(
-        items,
-        format,
-        text::now(),
-        terminal.width.filter(|_| terminal.out_is_terminal),
-    ))?;
-    Ok(())
 }

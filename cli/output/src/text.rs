@@ -4,6 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use skein_common::Timestamp;
 
+/// Longer explanations are cut, so that each fits on one line.
+const LONGEST_REASON: usize = 160;
+
 pub fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::from_unix_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -119,6 +122,29 @@ pub fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> S
 pub fn enum_word(name: &str, prefix: &str) -> String {
     let word = name.strip_prefix(prefix).unwrap_or(name).to_lowercase().replace('_', "-");
     if word == "unspecified" { String::new() } else { word }
+}
+
+/// Replaces control characters, so that output of a container or a peer cannot control the terminal.
+pub fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() && c != '\t' { ' ' } else { c }).collect()
+}
+
+/// Cuts text to this number of characters, and marks the cut with an ellipsis.
+pub fn shorten(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    let mut short: String = text.chars().take(width.saturating_sub(1)).collect();
+    short.push('…');
+    short
+}
+
+/// `what: reason`, on one line.
+pub fn with_reason(what: &str, reason: &str) -> String {
+    if reason.is_empty() {
+        return what.to_owned();
+    }
+    format!("{what}: {}", shorten(&printable(reason), LONGEST_REASON))
 }
 
 #[cfg(test)]

@@ -1,35 +1,28 @@
 //! Tests of valid and invalid series and policies, and of the results.
 
-use std::path::Path;
+use std::time::Duration;
 
-use super::*;
+use skein_common::service::AutoscalePolicy;
+
+use super::{reference::Reference, replay::Setting, series::Series, *};
+use crate::TextFile;
 
 const POLICY: &str = "targets: { load: 80% }\n";
 
-fn args(folder: &Path, policy: &str, series: &str, capacity: f64) -> Args {
-    let (policy_file, series_file) = (folder.join("policy.yaml"), folder.join("series.csv"));
-    fs::write(&policy_file, policy).unwrap();
-    fs::write(&series_file, series).unwrap();
-    Args {
-        policy: policy_file,
-        series: series_file,
-        capacity_per_instance: capacity,
-        start_delay: Duration::from_secs(180),
-        mode: None,
-        json: true,
-        references: false,
-        svg: Some(folder.join("chart.svg")),
-    }
+fn policy(text: &str) -> Result<AutoscalePolicy, String> {
+    skein_compose::policy("policy.yaml", text).map_err(|found| found[0].to_string())
 }
 
-fn report(args: &Args) -> Result<Report, String> {
-    let policy = policy(args).map_err(|failure| failure.to_string())?;
-    let series = Series::read(&args.series)?;
-    let setting = Setting::new(&policy, args.capacity_per_instance, args.start_delay)?;
-    let report = replay::run(&setting, &series);
-    fs::write(args.svg.as_ref().unwrap(), chart::render(&series, &report, args.capacity_per_instance))
-        .unwrap();
-    Ok(report)
+fn read(text: &str) -> Result<Series, String> {
+    Series::read(TextFile { name: "series.csv", text })
+}
+
+fn report(policy: &AutoscalePolicy, series: &str, capacity: f64) -> Result<Report, String> {
+    Ok(replay::run(&Setting::new(policy, capacity, Duration::from_secs(180))?, &read(series)?))
+}
+
+fn report_in(mode: AutoscaleMode, series: &str) -> Report {
+    report(&AutoscalePolicy { mode, ..policy(POLICY).unwrap() }, series, 10.0).unwrap()
 }
 
 /// Returns a series with one value per minute, starting at midnight.
@@ -44,40 +37,32 @@ fn minutes(demand: impl Iterator<Item = u32>) -> String {
 
 #[test]
 fn a_line_of_names_may_be_missing() {
-    let folder = tempfile::tempdir().unwrap();
     let named = minutes([32, 64, 32].into_iter());
     let (_, bare) = named.split_once('\n').unwrap();
     for series in [&named, bare] {
-        let report = report(&args(folder.path(), POLICY, series, 10.0)).unwrap();
-        assert_eq!(report.steps, 3);
+        assert_eq!(report_in(AutoscaleMode::Hybrid, series).steps, 3);
     }
 }
 
 #[test]
 fn a_step_is_unserved_until_new_instances_serve() {
-    let folder = tempfile::tempdir().unwrap();
     // 4 instances for 32; then 64 for ten minutes: 24 short in each of three minutes of 960 in all.
     let series = minutes((0..20).map(|minute| if minute < 10 { 32 } else { 64 }));
-    let args = Args { mode: Some(AutoscaleMode::Reactive), ..args(folder.path(), POLICY, &series, 10.0) };
-    let report = report(&args).unwrap();
+    let report = report_in(AutoscaleMode::Reactive, &series);
     let figures = figures(&report);
     assert_eq!(figures["unserved_percent"], 7.5);
     assert_eq!(figures["minutes_short_percent"], 15.0);
     assert_eq!(figures["actions"], 1);
     // 13 minutes of 4, 7 minutes of 8.
     assert_eq!(figures["provisioned_over_demand"], 1.125);
-    let chart = fs::read_to_string(folder.path().join("chart.svg")).unwrap();
+    let chart = chart::render(&read(&series).unwrap(), &report, 10.0);
     assert!(chart.contains("<polyline") && chart.ends_with("</svg>\n"), "{chart}");
 }
 
 #[test]
 fn what_comes_every_hour_is_there_in_time() {
-    let folder = tempfile::tempdir().unwrap();
     let series = minutes((0..2_880).map(|minute| if minute % 60 < 10 { 90 } else { 10 }));
-    let run = |mode| {
-        let args = Args { mode: Some(mode), ..args(folder.path(), POLICY, &series, 10.0) };
-        report(&args).unwrap()
-    };
+    let run = |mode| report_in(mode, &series);
     let (reactive, hybrid) = (run(AutoscaleMode::Reactive), run(AutoscaleMode::Hybrid));
     assert!(hybrid.unserved_percent < reactive.unserved_percent / 5.0, "{}", figures(&hybrid));
     assert!(!hybrid.trusted.is_empty());
@@ -90,15 +75,13 @@ fn what_comes_every_hour_is_there_in_time() {
 
 #[test]
 fn references_know_what_they_may_know() {
-    let folder = tempfile::tempdir().unwrap();
     // Every day the same: 40, and 80 for an hour, reached within ten minutes.
     let series = minutes((0..4_320).map(|minute| match minute % 1440 {
         600..610 => 40 + 4 * (minute % 1440 - 600),
         610..660 => 80,
         _ => 40,
     }));
-    let args = args(folder.path(), POLICY, &series, 10.0);
-    let (policy, series) = (policy(&args).unwrap(), Series::read(&args.series).unwrap());
+    let (policy, series) = (policy(POLICY).unwrap(), read(&series).unwrap());
     let setting = Setting::new(&policy, 10.0, Duration::from_secs(300)).unwrap();
     let [trend, yesterday, oracle] = Reference::ALL.map(|one| reference::run(one, &setting, &series));
     assert!(oracle.unserved_percent.abs() < 1e-9 && oracle.provisioned_over_demand < 1.4, "{oracle:?}");
@@ -118,19 +101,16 @@ fn references_know_what_they_may_know() {
 
 #[test]
 fn coarse_steps_are_filled_in_and_other_forms_of_time_are_read() {
-    let folder = tempfile::tempdir().unwrap();
     for series in
         ["t,v\n2024-01-01 00:00:00,0\n2024-01-01T00:05:00Z,10\n", "t,v\n1700000000,0\n1700000300,10\n"]
     {
-        fs::write(folder.path().join("x.csv"), series).unwrap();
-        let read = Series::read(&folder.path().join("x.csv")).unwrap();
+        let read = read(series).unwrap();
         assert_eq!((read.demand, read.step), (vec![0.0, 2.0, 4.0, 6.0, 8.0], Duration::from_secs(60)));
     }
 }
 
 #[test]
 fn what_cannot_be_is_named() {
-    let folder = tempfile::tempdir().unwrap();
     let good = minutes(0..3);
     let bad = |line: &str| format!("{good}{line}\n");
     for (policy, series, capacity, expected) in [
@@ -153,11 +133,7 @@ fn what_cannot_be_is_named() {
         ("targets: [\n", good.clone(), 1.0, "policy.yaml:"),
         ("", good.clone(), 1.0, "policy.yaml"),
     ] {
-        let error = report(&args(folder.path(), policy, &series, capacity)).err().unwrap();
+        let error = self::policy(policy).and_then(|policy| report(&policy, &series, capacity)).err().unwrap();
         assert!(error.contains(expected), "{error}\n{expected}");
     }
-    assert!(mode("fast").unwrap_err().contains("hybrid"));
-    assert_eq!(delay("5"), Ok(Duration::from_secs(300)));
-    assert_eq!(delay("90s"), Ok(Duration::from_secs(90)));
-    assert!(delay("soon").is_err() && delay("9 days").is_err());
 }

@@ -19,17 +19,17 @@ const GPU: &str = "gpu";
 /// Maximum number of instances in one request to the scheduler.
 const MAX_GROUP: u64 = 10_000;
 /// Maximum number of placed instances, and of instances that the protocol shuffles, because each takes memory.
-pub(super) const MAX_INSTANCES: u64 = 5_000_000;
+pub const MAX_INSTANCES: u64 = 5_000_000;
 const WHOLE_DEMAND_PERCENT: u64 = 100;
 const PROTOCOL_DEMAND_PERCENT: u64 = 130;
 
 /// Shuffles the instances, and repeats some until 130 % of the GPUs have been requested.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Protocol {
-    pub(super) seed: u64,
+pub struct Protocol {
+    pub seed: u64,
 }
 
-pub(super) struct Replay {
+pub struct Replay {
     state: ClusterState,
     /// Groups of equal instances in the order of arrival, with indexes into `specs`.
     arrivals: Vec<Arrival>,
@@ -45,19 +45,19 @@ struct Arrival {
     count: u64,
 }
 
-pub(super) struct Report {
-    pub(super) asked: u64,
-    pub(super) rejected: u64,
-    pub(super) gpu_percent_at_100: Option<f64>,
-    pub(super) gpu_percent_at_130: Option<f64>,
-    pub(super) usage: Usage,
-    pub(super) placements_per_second: f64,
-    pub(super) p50_us: f64,
-    pub(super) p99_us: f64,
+pub struct Report {
+    pub asked: u64,
+    pub rejected: u64,
+    pub gpu_percent_at_100: Option<f64>,
+    pub gpu_percent_at_130: Option<f64>,
+    pub usage: Usage,
+    pub placements_per_second: f64,
+    pub p50_us: f64,
+    pub p99_us: f64,
 }
 
 impl Replay {
-    pub(super) fn new(trace: &Trace, protocol: Option<Protocol>) -> Self {
+    pub fn new(trace: &Trace, protocol: Option<Protocol>) -> Self {
         let gpus = trace.nodes.iter().flat_map(|node| &node.generic).filter(|there| there.name == GPU);
         let gpu_millis = gpus.map(|there| u64::from(there.count) * 1_000).sum();
         let mut places: BTreeMap<String, (usize, ServiceId)> = BTreeMap::new();
@@ -86,7 +86,7 @@ impl Replay {
 
     /// # Errors
     /// When more instances are placed than the limit allows.
-    pub(super) fn run(&self, strategy: Strategy) -> Result<Report, String> {
+    pub fn run(&self, strategy: Strategy) -> Result<Report, String> {
         let mix = self.mix.iter().map(|(spec, count)| (&self.specs[*spec], *count));
         let mut scheduler = Scheduler::new(&self.state).with_strategy(strategy).with_mix(mix);
         let (mut demand, mut allocated) = (0, 0);

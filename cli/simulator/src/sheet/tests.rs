@@ -1,22 +1,16 @@
-//! Compares tables in various file formats with the same table in plain CSV.
-
-use std::fs;
+//! Compares tables in various forms with the same table in plain CSV.
 
 use super::*;
 
 const PLAIN: &str =
     "timestamp,value\n2026-03-01 10:00:00,85.8\n2026-03-01 10:05:00,1088.1\n2026-03-01 10:10:00,91\n";
 
-fn series(text: &[u8]) -> Result<Series, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("x.csv");
-    fs::write(&path, text).unwrap();
-    let shown = format!("{}", path.display());
-    Sheet::read_series(&path, 100).map_err(|error| error.replace(&shown, "x.csv"))
+fn series(text: &str) -> Result<Series, String> {
+    Sheet::read_series(TextFile { name: "x.csv", text }, 100)
 }
 
 fn values(text: &str) -> Vec<(Timestamp, f64)> {
-    let series = series(text.as_bytes()).unwrap_or_else(|error| panic!("{text}\n{error}"));
+    let series = series(text).unwrap_or_else(|error| panic!("{text}\n{error}"));
     series.rows.into_iter().map(|(_, at, value)| (at, value)).collect()
 }
 
@@ -47,8 +41,6 @@ fn a_series_is_the_same_however_it_was_saved() {
     ] {
         assert_eq!(values(&text), values(PLAIN), "{text}");
     }
-    let utf16: Vec<u8> = PLAIN.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(series(&utf16).unwrap().rows, series(PLAIN.as_bytes()).unwrap().rows);
 }
 
 #[test]
@@ -56,7 +48,7 @@ fn a_total_is_left_out_and_noted() {
     for last in ["Total,1264.9\n", ",1264.9\n"] {
         let text = format!("{PLAIN}{last}");
         assert_eq!(values(&text), values(PLAIN));
-        let notes = series(text.as_bytes()).unwrap().notes;
+        let notes = series(&text).unwrap().notes;
         assert!(notes[0].contains(":5: the total in the last row is left out: "), "{notes:?}");
     }
 }
@@ -71,27 +63,23 @@ fn what_could_mean_two_things_is_refused() {
         ("a,b\nx,2\n", "x.csv:1: no row has a time"),
         ("", "x.csv:1: no row has a time"),
     ] {
-        let error = series(text.as_bytes()).err().unwrap_or_default();
+        let error = series(text).err().unwrap_or_default();
         assert!(error.starts_with(expected), "{text}\n{error}");
     }
     let long = PLAIN.to_owned() + &"2026-03-01 10:15:00,1\n".repeat(100);
-    let error = series(long.as_bytes()).err().unwrap();
+    let error = series(&long).err().unwrap();
     assert!(error.ends_with("more than 100 rows, which is the limit"), "{error}");
-    assert!(series(b"t,v\n2026,caf\xe9\n").err().unwrap().contains("line 2 is not UTF-8"));
 }
 
 #[test]
 fn names_of_columns_are_found_below_a_title() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("x.csv");
     let is_header = |names: &[String]| names.iter().any(|name| name == "cpu");
     for text in [
         "name,cpu\na,8\nb,2.5\n",
         "Machines;;\n\nName;CPU;\na;8;\nb;2,5;\nTotal;10,5;\n",
         "Name\tCPU\tnote\na\t8.0\tx\nb\t2.5\t\n",
     ] {
-        fs::write(&path, text).unwrap();
-        let sheet = Sheet::read(&path, 100, is_header).unwrap();
+        let sheet = Sheet::read(TextFile { name: "x.csv", text }, 100, is_header).unwrap();
         let rows: Vec<_> =
             sheet.rows().map(|row| (row.text("name"), row.amount("cpu", 1000.0).unwrap())).collect();
         assert_eq!(rows, [("a", 8000), ("b", 2500)], "{text}");

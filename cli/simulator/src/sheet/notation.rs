@@ -7,7 +7,7 @@ use skein_common::Timestamp;
 
 /// The decimal separator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Notation {
+pub(crate) enum Notation {
     Point,
     Comma,
 }
@@ -16,7 +16,7 @@ impl Notation {
     /// Finds the notation of a column. Returns `None` if the cells would have other values in each notation.
     ///
     /// `has_commas` says that commas separate the cells, so an unquoted number cannot have a decimal comma.
-    pub(super) fn of<'c>(cells: impl Iterator<Item = &'c str>, has_commas: bool) -> Option<Self> {
+    pub(crate) fn of<'c>(cells: impl Iterator<Item = &'c str>, has_commas: bool) -> Option<Self> {
         let (mut point, mut comma, mut is_same, mut has_comma) = (true, true, true, false);
         for cell in cells {
             let read = (Self::Point.read(cell), Self::Comma.read(cell));
@@ -36,12 +36,12 @@ impl Notation {
         }
     }
 
-    pub(super) fn can_read(cell: &str) -> bool {
+    pub(crate) fn can_read(cell: &str) -> bool {
         Self::Point.read(cell).or(Self::Comma.read(cell)).is_some()
     }
 
     /// Parses a finite number, with or without thousands separators.
-    pub(super) fn read(self, cell: &str) -> Option<f64> {
+    pub(crate) fn read(self, cell: &str) -> Option<f64> {
         let (decimal, thousands) = if self == Self::Point { ('.', ',') } else { (',', '.') };
         let cell = cell.trim().replace('\u{2212}', "-");
         let (sign, digits) = cell.strip_prefix('-').map_or((1.0, cell.as_str()), |digits| (-1.0, digits));
@@ -74,7 +74,7 @@ const MONTHS: u32 = 12;
 
 /// The first part of a date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DateOrder {
+pub(crate) enum DateOrder {
     Year,
     Day,
     Month,
@@ -85,7 +85,7 @@ impl DateOrder {
     ///
     /// # Errors
     /// The line of an ambiguous date, if no other date settles the order.
-    pub(super) fn of<'c>(cells: impl Iterator<Item = (u64, &'c str)>) -> Result<Self, (u64, String)> {
+    pub(crate) fn of<'c>(cells: impl Iterator<Item = (u64, &'c str)>) -> Result<Self, (u64, String)> {
         let mut unclear = None;
         for (line, cell) in cells {
             let Some(Parts { date: [first, second, _], separator, .. }) = Parts::of(cell) else { continue };
@@ -107,7 +107,7 @@ impl DateOrder {
         }
     }
 
-    pub(super) fn can_read(cell: &str) -> bool {
+    pub(crate) fn can_read(cell: &str) -> bool {
         [Self::Year, Self::Day, Self::Month].iter().any(|order| order.read(cell).is_ok())
     }
 
@@ -115,7 +115,7 @@ impl DateOrder {
     ///
     /// # Errors
     /// When the cell is not such a time.
-    pub(super) fn read(self, cell: &str) -> Result<Timestamp, String> {
+    pub(crate) fn read(self, cell: &str) -> Result<Timestamp, String> {
         let cell = cell.trim();
         let wrong = || format!("{cell:?} is not a time such as 2018-02-14 00:28:07");
         if let Ok(seconds) = cell.parse::<u32>() {

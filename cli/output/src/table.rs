@@ -2,8 +2,10 @@
 
 use skein_common::Timestamp;
 
-use super::{Column, Row};
-use crate::terminal::{printable, shorten};
+use super::{
+    Column, Row,
+    text::{printable, shorten},
+};
 
 const GAP: usize = 2;
 /// Minimum width of the last column.
@@ -11,9 +13,13 @@ const SHORTEST_LAST: usize = 16;
 
 pub fn render<T: Row>(items: &[T], wide: bool, now: Timestamp, width: Option<usize>) -> String {
     let rows = rows(items, wide, now);
-    let widths = widths::<T>(&rows, wide);
-    let mut text = line(&titles::<T>(wide), &widths, width);
-    for row in &rows {
+    lines(&titles(T::COLUMNS, wide), &rows, width)
+}
+
+fn lines(titles: &[String], rows: &[Vec<String>], width: Option<usize>) -> String {
+    let widths = widths(titles, rows);
+    let mut text = line(titles, &widths, width);
+    for row in rows {
         text.push_str(&line(row, &widths, width));
     }
     text
@@ -21,20 +27,20 @@ pub fn render<T: Row>(items: &[T], wide: bool, now: Timestamp, width: Option<usi
 
 /// Returns the cells of the visible columns.
 pub fn rows<T: Row>(items: &[T], wide: bool, now: Timestamp) -> Vec<Vec<String>> {
-    let shown = |cells: Vec<String>| {
-        let cells = T::COLUMNS.iter().zip(cells);
-        cells.filter(|(column, _)| wide || !column.wide).map(|(_, cell)| printable(&cell)).collect()
-    };
-    items.iter().map(|item| shown(item.cells(now))).collect()
+    items.iter().map(|item| visible(T::COLUMNS, wide, item.cells(now))).collect()
 }
 
-pub fn titles<T: Row>(wide: bool) -> Vec<String> {
-    let shown = |column: &&Column| wide || !column.wide;
-    T::COLUMNS.iter().filter(shown).map(|column| column.title.to_owned()).collect()
+pub fn titles(columns: &[Column], wide: bool) -> Vec<String> {
+    visible(columns, wide, columns.iter().map(|column| column.title.to_owned()).collect())
 }
 
-pub fn widths<T: Row>(rows: &[Vec<String>], wide: bool) -> Vec<usize> {
-    let mut widths: Vec<usize> = titles::<T>(wide).iter().map(|title| title.chars().count()).collect();
+fn visible(columns: &[Column], wide: bool, cells: Vec<String>) -> Vec<String> {
+    let cells = columns.iter().zip(cells);
+    cells.filter(|(column, _)| wide || !column.wide).map(|(_, cell)| printable(&cell)).collect()
+}
+
+pub fn widths(titles: &[String], rows: &[Vec<String>]) -> Vec<usize> {
+    let mut widths: Vec<usize> = titles.iter().map(|title| title.chars().count()).collect();
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = (*width).max(cell.chars().count());

@@ -3,16 +3,16 @@
 //!
 //! Invariant: nothing is guessed. An ambiguous number or date is refused with its line, and every skipped row is noted.
 
-use std::{collections::HashMap, path::Path};
+mod notation;
+
+use std::collections::HashMap;
 
 use csv::{ReaderBuilder, StringRecord};
 use skein_common::Timestamp;
 
-use super::notation::{DateOrder, Notation};
-use crate::{compose::encoding, files};
-
-/// Ten million rows with a time and a number take 300 MB.
-const MAX_BYTES: u64 = 1 << 30;
+pub(super) use self::notation::DateOrder;
+use self::notation::Notation;
+use crate::TextFile;
 
 /// Maximum number of titles, notes and empty lines above the header.
 const MAX_TITLE_ROWS: usize = 20;
@@ -50,14 +50,14 @@ impl Sheet {
     /// Reads a file whose header `is_header` recognises. Column names are case-insensitive.
     ///
     /// # Errors
-    /// When the file is not text or not a table, or has more than `limit` rows.
+    /// When the file is not a table, or has more than `limit` rows.
     pub(super) fn read(
-        path: &Path,
+        input: TextFile<'_>,
         limit: usize,
         is_header: impl Fn(&[String]) -> bool,
     ) -> Result<Self, String> {
-        let file = path.display().to_string();
-        let table = records(&file, &text(path)?, limit)?;
+        let file = input.name.to_owned();
+        let table = records(&file, input.text, limit)?;
         let names =
             |record: &StringRecord| record.iter().map(|name| name.trim().to_lowercase()).collect::<Vec<_>>();
         let place =
@@ -73,9 +73,9 @@ impl Sheet {
     ///
     /// # Errors
     /// As [`Sheet::read`], and when a row has no time or no number.
-    pub(super) fn read_series(path: &Path, limit: usize) -> Result<Series, String> {
-        let file = path.display().to_string();
-        let table = records(&file, &text(path)?, limit)?;
+    pub(super) fn read_series(input: TextFile<'_>, limit: usize) -> Result<Series, String> {
+        let file = input.name.to_owned();
+        let table = records(&file, input.text, limit)?;
         let Some(first) = table.rows.iter().take(MAX_TITLE_ROWS + 1).position(has_time_and_number) else {
             return Err(format!("{file}:1: no row has a time and a number, such as 2018-02-14 00:28,12.5"));
         };
@@ -290,16 +290,6 @@ fn has_time_and_number(record: &StringRecord) -> bool {
         record.iter().enumerate().any(|(column, cell)| column != time && Notation::can_read(cell))
     };
     time_column(record).is_some_and(is_number)
-}
-
-/// Reads the text of a file in any supported encoding.
-///
-/// # Errors
-/// When the file cannot be read or is not text.
-pub(super) fn text(path: &Path) -> Result<String, String> {
-    let name = path.display();
-    let bytes = files::read(path, MAX_BYTES).map_err(|error| format!("{name}: {error}"))?;
-    encoding::decode(bytes).map_err(|error| format!("{name}: {error}"))
 }
 
 fn line(record: &StringRecord) -> u64 {

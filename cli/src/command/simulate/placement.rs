@@ -1,0 +1,56 @@
+//! `skein simulate placement`: places the instances of a trace with the scheduler of the masters.
+
+use std::path::PathBuf;
+
+use skein_common::placement::Strategy;
+use skein_simulator::placement::{MAX_INSTANCES, Protocol, Replay, Trace, figures, table};
+
+use super::{Input, print};
+use crate::{failure::Failure, output::Format, terminal::Terminal};
+
+/// Place instances of a trace on nodes of a trace, and show how well they fill them
+///
+/// Nodes: columns sn,cpu_milli,memory_mib,gpu,model or gpu_model,gpu_capacity_num,cpu_num,node_name.
+/// Instances: columns name,cpu_milli,memory_mib,num_gpu,gpu_milli[,gpu_spec][,qos], or instance_sn,app_name,
+/// cpu_request,gpu_request,memory_request,… , or cpu,memory,instances_num,job_id,task_id. Which it is, is seen by
+/// the names in the first line; other columns are left out. Instances never end: the question is how many fit.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    skein simulate placement --nodes nodes.csv --instances instances.csv --strategy balanced\n  \
+    skein simulate placement --nodes nodes.csv --instances instances.csv --fgd-protocol --seed 3 --json")]
+pub struct Args {
+    /// CSV file of the machines
+    #[arg(long, value_name = "FILE")]
+    nodes: PathBuf,
+    /// CSV file of what they shall run
+    #[arg(long, value_name = "FILE")]
+    instances: PathBuf,
+    /// What makes one node better than another: spread, binpack or balanced
+    #[arg(long, value_name = "STRATEGY", default_value_t = Strategy::Spread)]
+    strategy: Strategy,
+    /// Shuffle the instances and repeat some until 130 % of all GPUs have been asked for
+    #[arg(long)]
+    fgd_protocol: bool,
+    /// Of the shuffle
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    seed: u64,
+    /// The figures as JSON; the same as --output json
+    #[arg(long)]
+    json: bool,
+}
+
+pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failure> {
+    let trace = Trace::read(Input::read(&args.nodes)?.file(), Input::read(&args.instances)?.file());
+    let trace = trace.map_err(Failure::Usage)?;
+    trace.notes.iter().for_each(|note| terminal.note(note));
+    let protocol = args.fgd_protocol.then_some(Protocol { seed: args.seed });
+    if args.fgd_protocol && trace.count() > MAX_INSTANCES {
+        let message = format!(
+            "--fgd-protocol shuffles at most {MAX_INSTANCES} instances; the file has {}",
+            trace.count()
+        );
+        return Err(Failure::Usage(message));
+    }
+    let report = Replay::new(&trace, protocol).run(args.strategy).map_err(Failure::Usage)?;
+    print(terminal, if args.json { Format::Json } else { format }, &figures(&report), &table(&trace, &report))
+}
