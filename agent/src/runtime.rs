@@ -5,6 +5,7 @@
 //! Deliberately not here: when to do what (`agent/core`), waiting for the steps (`executor`).
 
 pub mod docker;
+#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 mod volumes;
 
