@@ -47,7 +47,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
 use crate::security::Security;
-use crate::{backup::Backups, leadership::LeaderHandle};
+use crate::{backup::Backups, blocking, leadership::LeaderHandle};
 use exec::ExecCalls;
 use forward_to_leader::Forwarder;
 use logs::LogCalls;
@@ -55,22 +55,12 @@ use watch::Watches;
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// Runs slow work on a blocking thread, so that it does not delay streams.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and this call with it.
-        Err(_) => std::future::pending().await,
-    }
-}
-
-/// Like [`aside`], for work that can be cancelled. When the caller has gone or the deadline has passed, the call's
+/// Like [`blocking::run`], for work that can be cancelled. When the caller has gone or the deadline has passed, the call's
 /// future is dropped, and `work` sees it in [`Caller::is_waiting`].
-async fn aside_for_caller<T: Send + 'static>(work: impl FnOnce(&Caller) -> T + Send + 'static) -> T {
+async fn run_for_caller<T: Send + 'static>(work: impl FnOnce(&Caller) -> T + Send + 'static) -> T {
     let caller = Caller(CancellationToken::new());
     let _gone = caller.0.clone().drop_guard();
-    aside(move || work(&caller)).await
+    blocking::run(move || work(&caller)).await
 }
 
 /// Tells whether a call's answer is still wanted.

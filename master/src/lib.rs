@@ -6,6 +6,7 @@
 
 pub mod agent_streams;
 pub mod backup;
+mod blocking;
 pub mod cluster_metrics;
 pub mod coalescing_stream;
 pub mod config;

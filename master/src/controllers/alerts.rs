@@ -32,6 +32,7 @@ use tokio::{
 };
 
 use crate::{
+    blocking,
     measurements::MetricHistory,
     notify::{self, Notifier, NotifyError},
     term_tasks::TermTasks,
@@ -173,14 +174,8 @@ impl Alarms {
         let history = self.history.clone();
         let warmth = Warmth { recording_since: now - history.recording_for() };
         // This takes some milliseconds with many series, so it runs on a blocking thread.
-        let judged = tokio::task::spawn_blocking(move || {
-            alerting::judge(&alerts, &rules, &*history.lock(), now, warmth)
-        });
-        let judgement = match judged.await {
-            Ok(judgement) => judgement,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => return,
-        };
+        let judgement =
+            blocking::run(move || alerting::judge(&alerts, &rules, &*history.lock(), now, warmth)).await;
         self.note_problems(judgement.problems);
         // Annotations may be long, and a large outage starts thousands of alerts at once.
         let weight = |step: &AlertStep| rmp_serde::to_vec_named(step).map_or(0, |bytes| bytes.len());

@@ -9,7 +9,7 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    future, mem, panic,
+    mem, panic,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -26,7 +26,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::sources::{Key, NoNumber};
-use crate::usage::UsageStore;
+use crate::{blocking, usage::UsageStore};
 
 /// Default time between two passes.
 pub const DEFAULT_PERIOD: Duration = Duration::from_secs(5);
@@ -155,7 +155,7 @@ async fn pass(
     autoscaling: Arc<LeaderAutoscaling>,
     now: Timestamp,
 ) -> Vec<CommandKind> {
-    let work = tokio::task::spawn_blocking(move || {
+    blocking::run(move || {
         let (reports, external) = (autoscaling.take(), autoscaling.external());
         let newest = |instance: &skein_common::instance::Instance| usage.newest(instance.node?, instance.id);
         let sight = Observations { now, reports: &reports, usage: &newest, external: &external };
@@ -173,11 +173,6 @@ async fn pass(
         let decisions = decisions.into_iter().map(|decisions| CommandKind::Autoscale { decisions });
         let recorded = recorded.map(|(bucket, demands)| CommandKind::RecordDemand { bucket, demands });
         decisions.chain(recorded).collect()
-    });
-    match work.await {
-        Ok(kinds) => kinds,
-        Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and this task with it.
-        Err(_) => future::pending().await,
-    }
+    })
+    .await
 }

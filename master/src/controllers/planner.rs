@@ -5,7 +5,7 @@
 //! Deliberately not here: the decisions (`orchestrator`), and debouncing: changes that arrive while a plan commits form
 //! the next batch.
 
-use std::{collections::BTreeMap, error::Error, future, mem, panic, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, mem, panic, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};
@@ -18,7 +18,7 @@ use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::measurements::Measurements;
+use crate::{blocking, measurements::Measurements};
 
 /// Time between two full passes.
 const FULL_PASS_EVERY: Duration = Duration::from_secs(30);
@@ -157,14 +157,9 @@ async fn decide(
     now: Timestamp,
     measured: BTreeMap<NodeId, u16>,
 ) -> (Planned, Timestamp) {
-    let pass = tokio::task::spawn_blocking(move || {
+    let pass = blocking::run(move || {
         let mut ids = || InstanceId::from_random(clock::random());
         orchestrator::plan_measured(&state, &scope, now, &measured, &mut ids)
     });
-    match pass.await {
-        Ok(planned) => (planned, now),
-        Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and this task with it.
-        Err(_) => future::pending().await,
-    }
+    (pass.await, now)
 }

@@ -31,6 +31,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    blocking,
     join_tokens::JoinTokens,
     provider::{self, Provider, ProviderContext},
 };
@@ -195,19 +196,13 @@ impl Pools {
     /// Runs on a blocking thread, because it tries out placements, which may take a while.
     async fn decide(&mut self, state: Arc<ClusterState>) -> Vec<PoolStep> {
         let (mut keeper, listings, now) = (self.keeper.clone(), self.listings.clone(), self.store.now());
-        let decided = tokio::task::spawn_blocking(move || {
+        let decided = blocking::run(move || {
             let steps = keeper.look(&state, &listings, now, &mut clock::random);
             (keeper, steps)
         });
-        match decided.await {
-            Ok((keeper, steps)) => {
-                self.keeper = keeper;
-                steps
-            }
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The runtime is shutting down, and this task with it.
-            Err(_) => std::future::pending().await,
-        }
+        let (keeper, steps) = decided.await;
+        self.keeper = keeper;
+        steps
     }
 
     /// Creates the providers of all pools, and replaces those whose settings have changed.

@@ -24,8 +24,8 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, decode, forward_to_leader::Answerer, read, scaling};
-use crate::status::CallError;
+use super::{Answer, Api, decode, forward_to_leader::Answerer, read, scaling};
+use crate::{blocking, status::CallError};
 
 const MAX_INSTANCES: usize = 10_000;
 const MAX_DEMAND: usize = 100_000;
@@ -42,7 +42,7 @@ const PERIOD: Duration = Duration::from_secs(15);
 impl AutoscaleService for Api {
     async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> Answer<v1::EvaluateResponse> {
         let wire = request.into_inner();
-        let answer = aside(move || AutoscaleQuestion::read(wire).map(|asked| asked.answer())).await;
+        let answer = blocking::run(move || AutoscaleQuestion::read(wire).map(|asked| asked.answer())).await;
         Ok(Response::new(answer.map_err(CallError::from)?))
     }
 

@@ -12,8 +12,8 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, decode, read, view, write::Checks};
-use crate::status::CallError;
+use super::{Answer, Api, decode, read, view, write::Checks};
+use crate::{blocking, status::CallError};
 
 #[tonic::async_trait]
 impl ClusterService for Api {
@@ -144,7 +144,7 @@ async fn foresee(
     service: Option<ServiceId>,
     now: Timestamp,
 ) -> Result<Vec<Move>, CallError> {
-    Ok(aside(move || dry_run::moves(&state, goal, service, now)).await?)
+    Ok(blocking::run(move || dry_run::moves(&state, goal, service, now)).await?)
 }
 
 impl Api {

@@ -16,8 +16,9 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, forward_to_leader::Answerer};
+use super::{Answer, Api, forward_to_leader::Answerer};
 use crate::{
+    blocking,
     measurements::{LONGEST_RANGE, MetricHistory},
     status::CallError,
 };
@@ -40,7 +41,7 @@ impl MetricsService for Api {
             Answerer::Here(leader) => {
                 let (expression, moments) = question(request.into_inner()).map_err(CallError::from)?;
                 let answered =
-                    aside(move || answer(&leader.measurements.history, &expression, moments)).await;
+                    blocking::run(move || answer(&leader.measurements.history, &expression, moments)).await;
                 Ok(Response::new(answered.map_err(CallError::from)?))
             }
         }

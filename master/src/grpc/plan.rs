@@ -11,7 +11,7 @@ use skein_master_planner::orchestrator::dry_run::changes::{self, Fate, What};
 use skein_master_state::{ClusterState, Rejection, command::Precondition};
 use skein_proto::v1;
 
-use super::{Api, Caller, aside_for_caller, read, view};
+use super::{Api, Caller, read, run_for_caller, view};
 use crate::status::CallError;
 
 impl Api {
@@ -81,7 +81,7 @@ async fn play(
 ) -> Result<Vec<Fate>, CallError> {
     let foresee =
         move |caller: &Caller| changes::foresee(&state, &specs, &remove, now, &|| caller.is_waiting());
-    Ok(aside_for_caller(foresee).await?)
+    Ok(run_for_caller(foresee).await?)
 }
 
 fn instance(state: &ClusterState, fate: &Fate) -> v1::PlannedInstance {

@@ -19,8 +19,8 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, decode, forward_to_leader::Answerer, read, view, write::Checks};
-use crate::{controllers::pools::LeaderPools, status::CallError};
+use super::{Answer, Api, decode, forward_to_leader::Answerer, read, view, write::Checks};
+use crate::{blocking, controllers::pools::LeaderPools, status::CallError};
 
 /// How long a manually set size is kept by default.
 const DEFAULT_HOLD: Duration = Duration::from_secs(600);
@@ -127,7 +127,8 @@ impl PoolService for Api {
                 let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
                 let listings = leader.pools.listings();
                 let now = self.store.now();
-                let simulated = aside(move || simulate(&state, specs, wire.replicas, listings, now)).await;
+                let simulated =
+                    blocking::run(move || simulate(&state, specs, wire.replicas, listings, now)).await;
                 Ok(Response::new(simulated.map_err(CallError::from)?))
             }
         }

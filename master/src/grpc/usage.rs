@@ -14,8 +14,8 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, aside, forward_to_leader::Answerer, read, view};
-use crate::{measurements::Measurements, status::CallError};
+use super::{Answer, Api, forward_to_leader::Answerer, read, view};
+use crate::{blocking, measurements::Measurements, status::CallError};
 
 /// The window over which requests are counted: a few heartbeats of every agent.
 const LATELY: Duration = Duration::from_secs(15);
@@ -67,7 +67,7 @@ impl UsageService for Api {
             Answerer::There(answer) => Ok(answer),
             Answerer::Here(leader) => {
                 let state = self.store.snapshot();
-                let services = aside(move || services(&state, &leader.measurements)).await;
+                let services = blocking::run(move || services(&state, &leader.measurements)).await;
                 Ok(Response::new(v1::ListServiceUsageResponse { services }))
             }
         }

@@ -14,6 +14,8 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use crate::blocking;
+
 /// Time between two checks whether a program has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Maximum length of a program's error text.
@@ -41,13 +43,7 @@ pub(super) async fn run(
 ) -> Result<(), ProgramError> {
     let program = allowed(folder, command)?;
     let words = command.to_vec();
-    let running = tokio::task::spawn_blocking(move || watch(&program, &words, &input, within));
-    match running.await {
-        Ok(ended) => ended,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and this call with it.
-        Err(_) => std::future::pending().await,
-    }
+    blocking::run(move || watch(&program, &words, &input, within)).await
 }
 
 /// Resolves the program's path, including links, and checks that it is in the allowed folder.

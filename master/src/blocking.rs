@@ -1,0 +1,43 @@
+//! Runs slow work on a thread of its own, so that it does not delay streams and timers.
+//!
+//! Invariant: a panic of the work continues in the task that waits for it.
+
+use std::{any::Any, future, panic};
+
+/// Without its type, so that the code of tokio's tasks is compiled once and not for each caller.
+type Outcome = Box<dyn Any + Send>;
+
+/// Returns the result of `work`. Work that has begun continues if this future is dropped.
+pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match on_thread(Box::new(move || Box::new(work()))).await.downcast() {
+        Ok(result) => *result,
+        Err(_) => unreachable!("the outcome is what the work returned"),
+    }
+}
+
+async fn on_thread(work: Box<dyn FnOnce() -> Outcome + Send>) -> Outcome {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(outcome) => outcome,
+        Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and this task with it.
+        Err(_) => future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_result_comes_from_another_thread() {
+        assert_ne!(run(|| thread::current().id()).await, thread::current().id());
+    }
+
+    #[tokio::test]
+    #[should_panic = "in the work"]
+    async fn a_panic_reaches_the_caller() {
+        run::<()>(|| panic!("in the work")).await;
+    }
+}
