@@ -18,7 +18,7 @@ prepare() {
     # The progress bar is read from the log. The tests would take longer to compile than these programs.
     # What only helps to debug them, or to compile them again, would take a quarter of the time. So
     # would code that survives a panic: the demo's programs end at one. With huge pages the compiler has fewer page faults.
-    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_PANIC=abort \
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_PANIC=abort \
         CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false MALLOC_CONF=thp:always \
         CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
         "${CARGO:-cargo}" build ${CI:+--locked} --bins -p skein-master -p skein-agent -p skein-cli >"$compiler_log" 2>&1 &
