@@ -1,7 +1,7 @@
 //! The `skein` command.
 //!
 //! Invariant: this crate reaches a cluster only through the public API.
-//! Deliberately not here: Compose files (`cli/compose`), tables and JSON (`cli/output`), replays (`cli/simulator`).
+//! Deliberately not here: Compose files (`cli/compose`), tables and JSON (`cli/output`), replays (`cli/simulate`).
 
 pub mod api;
 pub mod app;

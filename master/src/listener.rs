@@ -16,7 +16,7 @@ use std::{
 
 use rustls::server::Acceptor;
 use skein_common::access::Digest;
-use skein_security::{certificate::key_digest, tls::ApiServer};
+use skein_security::{issue_certificates::key_digest, tls::ApiServer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, BufReader, ReadBuf},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},

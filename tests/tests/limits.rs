@@ -20,7 +20,7 @@ const CRATES: &[&str] = &[
     "cli/src",
     "cli/compose/src",
     "cli/output/src",
-    "cli/simulator/src",
+    "cli/simulate/src",
     "master/consensus/src",
 ];
 

@@ -14,7 +14,7 @@ use skein_agent::{
     runtime::fake::FakeRuntime,
 };
 use skein_common::access::Digest;
-use skein_security::{ClusterKey, Purpose, TokenText, certificate::key_digest, tls::ApiServer};
+use skein_security::{ClusterKey, Purpose, TokenText, issue_certificates::key_digest, tls::ApiServer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},

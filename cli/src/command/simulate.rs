@@ -1,6 +1,6 @@
 //! `skein simulate`: runs the scheduler, the autoscaler and the alert rules of the masters without a cluster.
 //!
-//! Deliberately not here: parsing the tables and replaying them (`cli/simulator`).
+//! Deliberately not here: parsing the tables and replaying them (`cli/simulate`).
 
 mod alert;
 mod autoscale;
@@ -8,7 +8,7 @@ mod placement;
 
 use std::path::Path;
 
-use skein_simulator::TextFile;
+use skein_simulate::TextFile;
 
 use crate::{
     compose::encoding,

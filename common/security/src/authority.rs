@@ -2,7 +2,7 @@
 //!
 //! Invariant: its certificate follows from its key, so each master makes it for itself, and all are equal except for
 //! their signatures.
-//! Deliberately not here: the certificates of masters and nodes (`certificate.rs`).
+//! Deliberately not here: the certificates of masters and nodes (`issue_certificates.rs`).
 
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,

@@ -30,7 +30,7 @@ use tonic::{
 };
 
 use crate::{
-    certificate,
+    issue_certificates,
     tls::{self, Successor, TlsClient},
 };
 
@@ -213,7 +213,7 @@ fn explained(refused: io::Error) -> io::Error {
              the file cluster.key of the other",
         );
     }
-    match certificate::differing_clocks(error) {
+    match issue_certificates::differing_clocks(error) {
         Some((here, there)) => io::Error::other(format!(
             "the clocks differ too much: the one here says {here}, and the one of the master said {there} less than a day \
              ago. Correct the wrong one"

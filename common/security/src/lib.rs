@@ -9,10 +9,10 @@
 //! Deliberately not here: who may do what (`skein-master-state`), which connections exist (`master`, `agent`, `cli`).
 
 mod authority;
-pub mod certificate;
 pub mod cluster_key;
 pub mod connect;
 pub mod crypto;
+pub mod issue_certificates;
 pub mod key_pair;
 pub mod sealing;
 pub mod tls;

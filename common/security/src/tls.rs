@@ -26,7 +26,7 @@ use skein_common::access::Digest;
 
 use crate::{
     ClusterKey,
-    certificate::{self, API_NAME, Issued, NODES_NAME, key_digest},
+    issue_certificates::{self, API_NAME, Issued, NODES_NAME, key_digest},
 };
 
 /// HTTP/2, which gRPC needs.
@@ -57,7 +57,7 @@ impl ApiServer {
     /// # Errors
     /// The library refuses the certificate.
     pub fn new(cluster: &ClusterKey, names: &[String], now: SystemTime) -> Result<Self, Error> {
-        Self::with_certificate(certificate::for_api(cluster, names, now))
+        Self::with_certificate(issue_certificates::for_api(cluster, names, now))
     }
 
     /// # Errors
@@ -101,7 +101,7 @@ impl Masters {
     /// # Errors
     /// The library refuses the key.
     pub fn new(cluster: &ClusterKey) -> Result<Self, Error> {
-        let Issued { chain, key } = certificate::for_key(cluster.authority().secret_pkcs8_der())
+        let Issued { chain, key } = issue_certificates::for_key(cluster.authority().secret_pkcs8_der())
             .ok_or_else(|| Error::General("the masters' key is invalid".to_owned()))?;
         let same_key = Arc::new(SameKey { digest: cluster.pin(), provider: provider() });
         let mut server = ServerConfig::builder_with_provider(provider())
@@ -153,7 +153,7 @@ pub fn api_client(pin: Digest, key: Option<&[u8]>, successor: Successor) -> Resu
     let mut config = match key {
         Some(key) => {
             let invalid = || Error::General("the node's key is invalid".to_owned());
-            let Issued { chain, key } = certificate::for_key(key).ok_or_else(invalid)?;
+            let Issued { chain, key } = issue_certificates::for_key(key).ok_or_else(invalid)?;
             builder.with_client_auth_cert(chain, key.into())?
         }
         None => builder.with_no_client_auth(),
@@ -421,7 +421,7 @@ mod tests {
             let Err(Error::InvalidCertificate(refused)) = connect(masters_clock) else {
                 panic!("the certificate is accepted");
             };
-            let (here, there) = certificate::differing_clocks(&refused).unwrap();
+            let (here, there) = issue_certificates::differing_clocks(&refused).unwrap();
             for (told, real) in [(here, now), (there, masters_clock)] {
                 let real = real.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
                 assert!((told.unix_ms() / 1000).abs_diff(real) < 60, "{told} instead of {real}");

@@ -14,7 +14,7 @@ const CRATES: &[&str] = &[
     "agent/balancer",
     "agent/core",
     "cli/output",
-    "cli/simulator",
+    "cli/simulate",
     "common",
     "common/security",
     "common/shell",

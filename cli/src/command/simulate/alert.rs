@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use skein_simulator::alert::{self, Recording, Span, figures, replay, table};
+use skein_simulate::alert::{self, Recording, Span, figures, replay, table};
 
 use super::{Input, print};
 use crate::{compose::alerts::AlertFile, failure::Failure, output::Format, terminal::Terminal};

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use skein_common::service::{AutoscaleMode, AutoscalePolicy};
-use skein_simulator::autoscale::{
+use skein_simulate::autoscale::{
     chart, document,
     reference::{self, Reference},
     replay::{self, Setting},

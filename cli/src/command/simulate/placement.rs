@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use skein_common::placement::Strategy;
-use skein_simulator::placement::{MAX_INSTANCES, Protocol, Replay, Trace, figures, table};
+use skein_simulate::placement::{MAX_INSTANCES, Protocol, Replay, Trace, figures, table};
 
 use super::{Input, print};
 use crate::{failure::Failure, output::Format, terminal::Terminal};
