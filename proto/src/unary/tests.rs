@@ -11,7 +11,7 @@ use crate::v1::{
     balance_service_server::{BalanceService, BalanceServiceServer},
 };
 
-/// Answers with one port for each byte of the service's name, and with the metadata of the request.
+/// Answers with one port for each byte of the service's name, and with the request's metadata `call`.
 struct Ports;
 
 #[tonic::async_trait]
@@ -20,12 +20,16 @@ impl BalanceService for Ports {
         &self,
         request: Request<GetBalanceRequest>,
     ) -> Result<Response<GetBalanceResponse>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
+        let (metadata, _, request) = request.into_parts();
         if request.service.is_empty() {
             return Err(Status::not_found("no such service"));
         }
         let ports = vec![PortBalance::default(); request.service.len()];
-        Ok(Response::from_parts(metadata, GetBalanceResponse { ports }, extensions))
+        let mut answer = Response::new(GetBalanceResponse { ports });
+        if let Some(call) = metadata.get("call") {
+            answer.metadata_mut().insert("call", call.clone());
+        }
+        Ok(answer)
     }
 }
 
