@@ -20,6 +20,7 @@ mod live;
 pub mod masters;
 mod names;
 mod progress;
+mod swarm;
 mod target;
 pub mod terminal;
 pub mod watch;

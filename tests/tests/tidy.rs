@@ -147,7 +147,6 @@ fn the_cores_depend_on_nothing_that_acts() {
                 "skein-common",
                 "skein-master-state",
                 "skein-master-metrics",
-                "base64",
                 "granit-parser",
                 "serde_json",
                 "shlex",

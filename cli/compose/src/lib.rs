@@ -40,7 +40,6 @@ mod schedule;
 mod service;
 mod substitute_variables;
 pub mod suggest;
-pub mod swarm;
 mod variable_values;
 mod volumes;
 pub mod write_yaml;

@@ -9,7 +9,7 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    mem, panic,
+    mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };

@@ -5,7 +5,7 @@
 //! Deliberately not here: the decisions (`orchestrator`), and debouncing: changes that arrive while a plan commits form
 //! the next batch.
 
-use std::{collections::BTreeMap, error::Error, mem, panic, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, mem, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};

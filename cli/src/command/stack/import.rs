@@ -1,7 +1,7 @@
 //! `skein stack import`: writes Compose files for the stacks of a running Swarm.
 //!
 //! Invariant: no existing file is changed. The command needs neither a cluster nor Docker, only what Docker printed.
-//! Deliberately not here: the translation (`swarm` in `cli/compose`).
+//! Deliberately not here: the translation (`swarm`).
 
 use std::{
     fs::OpenOptions,
@@ -13,10 +13,10 @@ use serde_json::Value as Json;
 
 use crate::{
     app::App,
-    compose::swarm::{self, SwarmStack},
     failure::Failure,
     files::{self, MAX_TEXT_BYTES},
     output::yaml,
+    swarm::{self, SwarmStack},
 };
 
 /// What prints the input, on a manager of the Swarm.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 
 use super::json::{Section, duration, items, number, size, text};
-use crate::foreign_labels::Translation;
+use crate::compose::foreign_labels::Translation;
 
 pub(super) fn keys(spec: &Json, labels: BTreeMap<String, String>, translation: &Translation) -> Json {
     let template = &spec["TaskTemplate"];

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the code is pure. Values that Docker filled in by itself are left out, so that a file looks as its author
 //! would write it. A dollar sign is doubled, because it would otherwise start a variable.
-//! Deliberately not here: reading the input and writing the files (`command/stack/import` in `cli`).
+//! Deliberately not here: reading the input and writing the files (`command/stack/import`).
 
 mod container;
 mod deploy;
@@ -14,7 +14,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value as Json, json};
 
 use self::json::{Section, text};
-use crate::foreign_labels;
+use crate::compose::foreign_labels;
 
 /// The label with which `docker stack deploy` marks everything of a stack.
 const NAMESPACE: &str = "com.docker.stack.namespace";
