@@ -21,7 +21,6 @@ use super::{
     field::{Field, Section},
     keys::{self, Keys},
     origin::Origins,
-    service,
     yaml::Value,
 };
 
@@ -182,7 +181,7 @@ fn declaration(
         );
         driver.error(report, message);
     }
-    let mut labels = section.get("labels").map(|field| service::labels(&field, report)).unwrap_or_default();
+    let mut labels = section.get("labels").map(|field| field.labels(report)).unwrap_or_default();
     let name = given.unwrap_or_else(|| match kind {
         Kind::Config => format!("{stack}_{key}-{}", version(&content, &labels)),
         Kind::Secret => format!("{stack}_{key}"),

@@ -10,43 +10,26 @@ use std::{
 
 use skein_common::service::{self, DependencyCondition};
 
-use super::{StackService, diagnostic::Report, extension::Names, field::Field, keys, yaml::Value};
-
-/// A condition that must hold before the first instances of a service start.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dependency {
-    /// Name of the service in the file.
-    pub service: String,
-    pub condition: Condition,
-}
-
-impl Dependency {
-    /// Returns the dependency with the name that the service has in the cluster.
-    pub fn in_cluster(&self, names: &Names<'_>) -> service::Dependency {
-        let condition = match self.condition {
-            Condition::Started => DependencyCondition::Started,
-            Condition::Healthy => DependencyCondition::Healthy,
-            Condition::Completed => DependencyCondition::CompletedSuccessfully,
-        };
-        service::Dependency { service: names.full(&self.service), condition }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
-    /// At least one instance is running.
-    Started,
-    /// All instances are Ready.
-    Healthy,
-    /// The job has completed successfully.
-    Completed,
-}
+use super::{
+    Condition, Dependency, StackService, diagnostic::Report, extension::Names, field::Field, keys,
+    yaml::Value,
+};
 
 const CONDITIONS: [(&str, Condition); 3] = [
     ("service_started", Condition::Started),
     ("service_healthy", Condition::Healthy),
     ("service_completed_successfully", Condition::Completed),
 ];
+
+/// Returns the dependency with the name that its service has in the cluster.
+pub fn in_cluster(dependency: &Dependency, names: &Names<'_>) -> service::Dependency {
+    let condition = match dependency.condition {
+        Condition::Started => DependencyCondition::Started,
+        Condition::Healthy => DependencyCondition::Healthy,
+        Condition::Completed => DependencyCondition::CompletedSuccessfully,
+    };
+    service::Dependency { service: names.full(&dependency.service), condition }
+}
 
 /// Reads `[db, cache]`, or a map from names to conditions.
 pub fn read(field: &Field<'_>, services: &BTreeSet<String>, report: &mut Report) -> Vec<Dependency> {

@@ -14,7 +14,7 @@ use super::{
     field::{Field, Section},
     keys,
     origin::Origins,
-    placement, rollout, service,
+    placement, rollout,
 };
 
 /// Reads the section, and returns the indexes of the constraints that require a role.
@@ -39,7 +39,7 @@ pub fn read(
     }
     if let Some(field) = section.get("labels") {
         origins.add("spec.labels", &field.path, field.node.at);
-        for (name, value) in service::labels(&field, report) {
+        for (name, value) in field.labels(report) {
             if name == STACK_LABEL {
                 field.error(report, format!("Skein sets the label {STACK_LABEL} itself: remove it"));
             } else {

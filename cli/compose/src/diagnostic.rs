@@ -21,6 +21,11 @@ pub struct Position {
     pub column: usize,
 }
 
+/// Returns the path of a key in the map at `parent`, such as `services.web`. The top level has the empty path.
+pub fn path_of_key(parent: &str, key: &str) -> String {
+    if parent.is_empty() { key.to_owned() } else { format!("{parent}.{key}") }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// The file is accepted, but its author may expect something else.

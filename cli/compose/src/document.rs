@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Input,
-    diagnostic::Report,
+    diagnostic::{Report, path_of_key},
     field::Field,
     merge, substitute_variables,
     variable_values::Variables,
@@ -95,7 +95,7 @@ fn substitute(
         }
         Value::Map(entries) => {
             for entry in entries {
-                substitute(&mut entry.value, &Field::join(path, &entry.key), variables, warned, report);
+                substitute(&mut entry.value, &path_of_key(path, &entry.key), variables, warned, report);
             }
         }
     }

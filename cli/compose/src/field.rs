@@ -3,11 +3,11 @@
 //! Invariant: a method that fails has reported the reason and returns `None`, and nothing is reported twice. An empty
 //! value (`ports:`) counts as absent.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     amount,
-    diagnostic::{Position, Report},
+    diagnostic::{Position, Report, path_of_key},
     keys::{self, Keys},
     lookalikes,
     scalar::Meaning,
@@ -38,17 +38,13 @@ impl<'a> Section<'a> {
     pub fn all(&self) -> impl Iterator<Item = (&'a str, Field<'a>)> + use<'a> {
         let path = self.path.clone();
         self.entries.iter().map(move |entry| {
-            let path = Field::join(&path, &entry.key);
+            let path = path_of_key(&path, &entry.key);
             (entry.key.as_str(), Field { path, at: entry.key_at, node: &entry.value })
         })
     }
 }
 
 impl<'a> Field<'a> {
-    pub fn join(path: &str, key: &str) -> String {
-        if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
-    }
-
     pub fn is_null(&self) -> bool {
         matches!(&self.node.value, Value::Scalar(scalar) if scalar.is_null())
     }
@@ -179,6 +175,12 @@ impl<'a> Field<'a> {
             }
             Value::Scalar(_) => self.unexpected("a map, or a list of KEY=value", report),
         }
+    }
+
+    /// Returns labels from a map or from a list. A label without a value has the empty one.
+    pub fn labels(&self, report: &mut Report) -> BTreeMap<String, String> {
+        let pairs = self.pairs(report).unwrap_or_default();
+        pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
     }
 
     /// Returns a whole number. Quoted numbers are accepted, because variables are always text.

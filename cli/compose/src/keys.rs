@@ -9,8 +9,7 @@
 use std::net::IpAddr;
 
 use super::{
-    diagnostic::Report,
-    field::Field,
+    diagnostic::{Report, path_of_key},
     lookalikes,
     scalar::Meaning,
     yaml::{Entry, Node, Value},
@@ -494,7 +493,7 @@ pub const ATTACHMENT: Keys = &[
 pub fn check(entries: &[Entry], path: &str, keys: Keys, report: &mut Report) {
     for entry in entries {
         let at = entry.key_at;
-        let path = Field::join(path, &entry.key);
+        let path = path_of_key(path, &entry.key);
         match keys.iter().find(|(name, _)| *name == entry.key).map(|(_, fate)| *fate) {
             Some(Read) => {}
             Some(_) if is_without_effect(&entry.value) => {}

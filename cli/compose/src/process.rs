@@ -10,7 +10,6 @@ use super::{
     field::{Field, Section},
     keys,
     origin::Origins,
-    service,
     yaml::Value,
 };
 
@@ -86,7 +85,7 @@ fn logging(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Opt
     if driver == "none" {
         field.warn(report, "skein logs will have nothing to show");
     }
-    let options = section.get("options").map(|field| service::labels(&field, report)).unwrap_or_default();
+    let options = section.get("options").map(|field| field.labels(report)).unwrap_or_default();
     Some(Logging { driver, options })
 }
 

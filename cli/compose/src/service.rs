@@ -114,7 +114,7 @@ pub fn read(
         None => Vec::new(),
     };
     let names = extension::Names { stack: around.stack, services: around.services, own: "" };
-    spec.depends_on = depends_on.iter().map(|each| each.in_cluster(&names)).collect();
+    spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
     Some(StackService { key: key.to_owned(), spec, depends_on, roles, origins })
 }
 
@@ -156,7 +156,7 @@ fn container(
         command: words("command", report),
         environment: values,
         removed_environment: removed,
-        labels: section.get("labels").map(|field| labels(&field, report)).unwrap_or_default(),
+        labels: section.get("labels").map(|field| field.labels(report)).unwrap_or_default(),
         user: text("user", report),
         working_dir: text("working_dir", report),
         mounts: volumes::mounts(section, around.volumes, around.files, origins, report),
@@ -207,12 +207,6 @@ fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut Report) {
             field.error(report, format!("{text:?} is not one of no, always, unless-stopped, on-failure[:N]"));
         }
     }
-}
-
-/// Reads labels as a map or as a list.
-pub fn labels(field: &Field<'_>, report: &mut Report) -> std::collections::BTreeMap<String, String> {
-    let pairs = field.pairs(report).unwrap_or_default();
-    pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
 }
 
 fn duration(section: &Section<'_>, key: &str, report: &mut Report) -> Option<Duration> {

@@ -12,7 +12,7 @@ mod several;
 mod shares;
 mod swarm;
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
 use skein_common::{
     Resources,
@@ -20,7 +20,7 @@ use skein_common::{
     service::{
         Concurrency, DependencyCondition, Disruption, FailureAction, HealthTest, MissedRuns, Mode, Mount,
         MountKind, MountOptions, PlacementPolicy, Probe, ProbeTest, Probes, Protocol, Publish,
-        RestartCondition, Schedule, UpdateOrder, UpdatePolicy,
+        RestartCondition, Schedule, ServiceSpec, UpdateOrder, UpdatePolicy,
     },
 };
 
@@ -233,9 +233,6 @@ fn the_stack_has_a_name() {
     }
     for (given, text) in [(Some("no spaces"), text), (Some(""), text), (None, "name: -x\nservices: {}")] {
         assert!(lines(&read_as(given, text).unwrap_err()).contains("is not a name for a stack"), "{given:?}");
-    }
-    for (folder, name) in [("My Shop!", Some("myshop")), ("__x", Some("x")), ("é", None)] {
-        assert_eq!(name_of_folder(&PathBuf::from("/srv").join(folder)).as_deref(), name);
     }
 }
 

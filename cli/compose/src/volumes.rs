@@ -14,7 +14,6 @@ use super::{
     field::{Field, Section},
     keys,
     origin::Origins,
-    service,
     yaml::Value,
 };
 
@@ -64,7 +63,7 @@ fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut Report) 
         }
     }
     let map = |key: &str, report: &mut Report| {
-        section.get(key).map(|field| service::labels(&field, report)).unwrap_or_default()
+        section.get(key).map(|field| field.labels(report)).unwrap_or_default()
     };
     Declared {
         name: given.or(external).unwrap_or(own),
@@ -259,7 +258,7 @@ fn options(section: &Section<'_>, mount: &mut Mount, report: &mut Report) {
         options.no_copy = part.get("nocopy").and_then(|field| field.boolean(report)).unwrap_or_default();
         options.subpath = part.get("subpath").and_then(|field| field.text(report)).unwrap_or_default();
         if let Some(field) = part.get("labels") {
-            options.labels.extend(service::labels(&field, report));
+            options.labels.extend(field.labels(report));
         }
         options.size_bytes = part.get("size").and_then(|field| field.bytes(report)).unwrap_or_default();
         options.mode = part.get("mode").and_then(|field| field.mode(report)).unwrap_or_default();

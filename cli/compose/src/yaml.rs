@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span, Tag};
 
 use super::{
-    diagnostic::{Position, Report, Severity},
+    diagnostic::{Position, Report, Severity, path_of_key},
     lookalikes,
 };
 
@@ -127,8 +127,7 @@ struct TreePosition {
 
 impl TreePosition {
     fn key(&self, key: &str) -> Self {
-        let path = if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) };
-        Self { path, depth: self.depth + 1 }
+        Self { path: path_of_key(&self.path, key), depth: self.depth + 1 }
     }
 
     fn item(&self, position: usize) -> Self {

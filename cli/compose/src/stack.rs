@@ -1,0 +1,190 @@
+//! Reads a whole stack: its name, what the files declare at the top level, and then each service.
+
+use std::{collections::BTreeSet, path::Path};
+
+use super::{
+    configs_and_secrets::{Configs, StackFile},
+    depends_on,
+    diagnostic::{Diagnostic, Position, Report, Severity},
+    document, environment,
+    field::Field,
+    foreign_labels,
+    input::Input,
+    keys, networks, peers, print, service,
+    stack_service::StackService,
+    variable_values::Variables,
+    volumes,
+    yaml::Node,
+};
+
+/// The result of reading Compose files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stack {
+    pub name: String,
+    /// In the order of the file, except that a service comes after its dependencies.
+    pub services: Vec<StackService>,
+    /// Configs that the stack defines, ordered by name.
+    pub configs: Vec<StackFile>,
+    /// Secrets that the stack defines, ordered by name.
+    pub secrets: Vec<StackFile>,
+    pub warnings: Vec<Diagnostic>,
+    /// Variables whose values came from `.env`.
+    pub from_dotenv: BTreeSet<String>,
+    document: Node,
+    files: Vec<String>,
+}
+
+impl Stack {
+    /// Turns what the cluster reports about a field of a service into a finding at the place in the file that set the
+    /// field.
+    pub fn place(&self, service: &StackService, field: &str, message: String) -> Diagnostic {
+        let origin = service.origins.find(field);
+        let file = origin.map_or(0, |origin| origin.at.file);
+        Diagnostic {
+            severity: Severity::Error,
+            file: self.files.get(file).cloned().unwrap_or_default(),
+            at: origin.map(|origin| origin.at),
+            path: origin.map_or_else(|| field.to_owned(), |origin| origin.path.clone()),
+            message,
+            also: Vec::new(),
+        }
+    }
+
+    /// Returns an error at a place in the files.
+    pub fn finding(&self, at: Position, path: &str, message: String) -> Diagnostic {
+        Diagnostic {
+            severity: Severity::Error,
+            file: self.files.get(at.file).cloned().unwrap_or_default(),
+            at: Some(at),
+            path: path.to_owned(),
+            message,
+            also: Vec::new(),
+        }
+    }
+
+    /// Returns the merged files with variables replaced.
+    pub fn document(&self) -> serde_json::Value {
+        print::document(&self.document, &self.services)
+    }
+}
+
+/// Returns the stack, or all findings if at least one of them is an error.
+///
+/// # Errors
+/// All findings of the file, at least one of them an error.
+pub fn read(input: &Input<'_>) -> Result<Stack, Vec<Diagnostic>> {
+    let files: Vec<String> = input.files.iter().map(|file| file.name.clone()).collect();
+    let mut report = Report::new(files.clone());
+    let variables = Variables::read(input);
+    let document = document::load(input, &variables, &mut report);
+    let stack = document.and_then(|document| {
+        let (name, services, configs) = read_into(input, &document, &variables, &mut report)?;
+        Some((name, services, configs.into_made(), document))
+    });
+    variables.report(&mut report);
+    let failed = report.errors() > 0;
+    let found = report.into_diagnostics();
+    match stack {
+        Some((name, services, (configs, secrets), document)) if !failed => {
+            let from_dotenv = variables.into_taken();
+            Ok(Stack { name, services, configs, secrets, warnings: found, from_dotenv, document, files })
+        }
+        _ => Err(found),
+    }
+}
+
+fn read_into(
+    input: &Input<'_>,
+    root: &Node,
+    variables: &Variables,
+    report: &mut Report,
+) -> Option<(String, Vec<StackService>, Configs)> {
+    let top = Field { path: String::new(), at: root.at, node: root };
+    let section = top.section(keys::TOP, report)?;
+    let name = stack_name(input, section.get("name"), report)?;
+    let files = environment::Files { folder: input.folder, variables, read: input.read_file };
+    let volumes =
+        section.get("volumes").map(|field| volumes::declared(&field, &name, report)).unwrap_or_default();
+    let configs = Configs::read(&section, &name, &files, report);
+    let networks =
+        section.get("networks").map(|field| networks::declared(&field, report)).unwrap_or_default();
+    let Some(services) = section.get("services") else {
+        if report.errors() == 0 {
+            report.error_of_file("the file has no services: write them under services:");
+        }
+        return None;
+    };
+    let services = services.free_section(report)?;
+    let around = service::StackContext {
+        stack: &name,
+        services: &services.all().map(|(key, _)| key.to_owned()).collect(),
+        files: &files,
+        volumes: &volumes,
+        configs: &configs,
+        networks: &networks,
+    };
+    let services: Vec<StackService> = services
+        .all()
+        .filter(|(key, _)| !key.starts_with("x-"))
+        .filter_map(|(key, field)| service::read(key, &field, &around, report))
+        .collect();
+    depends_on::check(&services, report);
+    peers::check(&services, report);
+    foreign_labels::check(&services, report);
+    Some((name, depends_on::sort(services, report), configs))
+}
+
+fn stack_name(input: &Input<'_>, field: Option<Field<'_>>, report: &mut Report) -> Option<String> {
+    let written = field.as_ref().and_then(|field| field.text(report));
+    let valid = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+    };
+    let wrong = |name: &str| {
+        format!(
+            "{name:?} is not a name for a stack: use letters, digits, _ and -, and begin with a letter or digit"
+        )
+    };
+    match (input.stack, written) {
+        (Some(name), _) if valid(name) => Some(name.to_owned()),
+        (None, Some(name)) if valid(&name) => Some(name),
+        (Some(name), _) => {
+            report.error_of_file(wrong(name));
+            None
+        }
+        (None, Some(name)) => {
+            let at = field.map_or(Position::start_of(0), |field| field.node.at);
+            report.error(at, "name", wrong(&name));
+            None
+        }
+        (None, None) => {
+            let name = name_of_folder(input.folder);
+            if name.is_none() {
+                report.error_of_file(
+                    "the stack has no name: write name: NAME at the top of the file, or add --name NAME",
+                );
+            }
+            name
+        }
+    }
+}
+
+/// Derives a project name from the folder as Compose does: lower case, only letters, digits, `_` and `-`.
+fn name_of_folder(folder: &Path) -> Option<String> {
+    let name = folder.file_name()?.to_string_lossy().to_lowercase();
+    let name: String = name.chars().filter(|c| c.is_ascii_alphanumeric() || "_-".contains(*c)).collect();
+    let name = name.trim_start_matches(['_', '-']).to_owned();
+    (!name.is_empty()).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_gives_the_name_that_compose_derives() {
+        for (folder, name) in [("My Shop!", Some("myshop")), ("__x", Some("x")), ("é", None)] {
+            assert_eq!(name_of_folder(&Path::new("/srv").join(folder)).as_deref(), name);
+        }
+    }
+}

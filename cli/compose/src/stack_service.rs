@@ -1,0 +1,35 @@
+//! A service as the reader returns it: its spec, and what the files say beyond the spec.
+
+use skein_common::service::ServiceSpec;
+
+use super::origin::Origins;
+
+/// One service of a stack.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StackService {
+    /// Its name in the file.
+    pub key: String,
+    pub spec: ServiceSpec,
+    pub depends_on: Vec<Dependency>,
+    /// Indexes of the constraints in the spec that come from Swarm's `node.role`.
+    pub roles: Vec<usize>,
+    pub origins: Origins,
+}
+
+/// A condition that must hold before the first instances of a service start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dependency {
+    /// Name of the service in the file.
+    pub service: String,
+    pub condition: Condition,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// At least one instance is running.
+    Started,
+    /// All instances are Ready.
+    Healthy,
+    /// The job has completed successfully.
+    Completed,
+}
