@@ -1,22 +1,14 @@
-//! The command line: commands, options and their help.
+//! The command line: the options that all commands have, and the help of `skein` itself.
 //!
 //! Invariant: a wrong flag or value ends with exit code 64 and a message that lists what is allowed. Help is a result
 //! and ends with 0.
 
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use clap_complete::ArgValueCompleter;
 
-use crate::{
-    command::{
-        alert, apply, attach, autoscale, backup, balance, cluster, completions, config, context, cp, events,
-        exec, explain, instance, job, login, logs, manual, metrics, node, plan, pool, port_forward,
-        rebalance, recovery, secret, service, simulate, stack, token, top, up, user, version, volume,
-    },
-    completion,
-    output::Format,
-};
+use crate::{command::Command, completion, output::Format};
 
 /// The text that `skein` prints without arguments.
 pub const OVERVIEW: &str = "\
@@ -113,70 +105,6 @@ pub struct Global {
     /// Read from any master, even without a leader; the answer may be out of date
     #[arg(long, global = true)]
     pub stale: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    Apply(apply::Args),
-    Plan(plan::Args),
-    #[command(subcommand, visible_alias = "services")]
-    Service(service::Command),
-    #[command(subcommand)]
-    Stack(stack::Command),
-    #[command(subcommand, visible_alias = "jobs")]
-    Job(job::Command),
-    #[command(subcommand, visible_alias = "nodes")]
-    Node(node::Command),
-    #[command(subcommand, visible_alias = "pools")]
-    Pool(pool::Command),
-    #[command(subcommand, visible_alias = "instances")]
-    Instance(instance::Command),
-    #[command(subcommand, visible_alias = "configs")]
-    Config(config::Command),
-    #[command(subcommand, visible_alias = "secrets")]
-    Secret(secret::Command),
-    Logs(logs::Args),
-    Exec(exec::Args),
-    Attach(attach::Args),
-    Cp(cp::Args),
-    PortForward(port_forward::Args),
-    Events(events::Args),
-    #[command(subcommand)]
-    Explain(explain::Command),
-    #[command(subcommand, visible_alias = "alerts")]
-    Alert(alert::Command),
-    #[command(subcommand)]
-    Cluster(cluster::Command),
-    #[command(subcommand, visible_alias = "backups")]
-    Backup(backup::Command),
-    #[command(subcommand)]
-    Recovery(recovery::Command),
-    #[command(subcommand, visible_alias = "volumes")]
-    Volume(volume::Command),
-    Rebalance(rebalance::Args),
-    Top(top::Args),
-    #[command(subcommand)]
-    Metrics(metrics::Command),
-    Balance(balance::Args),
-    #[command(subcommand)]
-    Autoscale(autoscale::Command),
-    Up(up::UpArgs),
-    Down(up::DownArgs),
-    Login(login::LoginArgs),
-    Logout(login::LogoutArgs),
-    Whoami(login::WhoamiArgs),
-    #[command(subcommand, visible_alias = "users")]
-    User(user::Command),
-    #[command(subcommand, visible_alias = "tokens")]
-    Token(token::Command),
-    #[command(subcommand)]
-    Context(context::Command),
-    Completions(completions::Args),
-    #[command(hide = true)]
-    Manual(manual::Args),
-    #[command(subcommand)]
-    Simulate(simulate::Command),
-    Version(version::Args),
 }
 
 #[cfg(test)]

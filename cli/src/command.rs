@@ -1,4 +1,4 @@
-//! Implements the commands, one file each.
+//! Lists the commands and implements them, one file each.
 //!
 //! Invariant: when an object does not exist, every command suggests the most similar existing name.
 
@@ -44,7 +44,6 @@ use std::time::Duration;
 
 use crate::{
     app::App,
-    args::Command,
     failure::Failure,
     names::{self, Kind},
     suggest,
@@ -52,6 +51,70 @@ use crate::{
 
 /// Time limit for fetching the names. After it the failure is shown without a suggestion.
 const SUGGEST_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    Apply(apply::Args),
+    Plan(plan::Args),
+    #[command(subcommand, visible_alias = "services")]
+    Service(service::Command),
+    #[command(subcommand)]
+    Stack(stack::Command),
+    #[command(subcommand, visible_alias = "jobs")]
+    Job(job::Command),
+    #[command(subcommand, visible_alias = "nodes")]
+    Node(node::Command),
+    #[command(subcommand, visible_alias = "pools")]
+    Pool(pool::Command),
+    #[command(subcommand, visible_alias = "instances")]
+    Instance(instance::Command),
+    #[command(subcommand, visible_alias = "configs")]
+    Config(config::Command),
+    #[command(subcommand, visible_alias = "secrets")]
+    Secret(secret::Command),
+    Logs(logs::Args),
+    Exec(exec::Args),
+    Attach(attach::Args),
+    Cp(cp::Args),
+    PortForward(port_forward::Args),
+    Events(events::Args),
+    #[command(subcommand)]
+    Explain(explain::Command),
+    #[command(subcommand, visible_alias = "alerts")]
+    Alert(alert::Command),
+    #[command(subcommand)]
+    Cluster(cluster::Command),
+    #[command(subcommand, visible_alias = "backups")]
+    Backup(backup::Command),
+    #[command(subcommand)]
+    Recovery(recovery::Command),
+    #[command(subcommand, visible_alias = "volumes")]
+    Volume(volume::Command),
+    Rebalance(rebalance::Args),
+    Top(top::Args),
+    #[command(subcommand)]
+    Metrics(metrics::Command),
+    Balance(balance::Args),
+    #[command(subcommand)]
+    Autoscale(autoscale::Command),
+    Up(up::UpArgs),
+    Down(up::DownArgs),
+    Login(login::LoginArgs),
+    Logout(login::LogoutArgs),
+    Whoami(login::WhoamiArgs),
+    #[command(subcommand, visible_alias = "users")]
+    User(user::Command),
+    #[command(subcommand, visible_alias = "tokens")]
+    Token(token::Command),
+    #[command(subcommand)]
+    Context(context::Command),
+    Completions(completions::Args),
+    #[command(hide = true)]
+    Manual(manual::Args),
+    #[command(subcommand)]
+    Simulate(simulate::Command),
+    Version(version::Args),
+}
 
 /// Runs a command that needs the cluster.
 ///

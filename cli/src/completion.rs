@@ -8,13 +8,11 @@
 
 use std::{collections::BTreeMap, env, ffi::OsStr, time::Duration};
 
-use clap::CommandFactory as _;
 use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
 
 use crate::{
     api::Api,
-    args::Cli,
-    command::context,
+    contexts,
     masters::Masters,
     names::{self, Kind},
     target,
@@ -26,8 +24,8 @@ const VARIABLE: &str = "SKEIN_COMPLETE";
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
 /// Prints the candidates and ends the process if a shell asked for a completion. Otherwise returns.
-pub fn answer_shell() {
-    CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
+pub fn answer_shell(skein: fn() -> clap::Command) {
+    CompleteEnv::with_factory(skein).var(VARIABLE).complete();
 }
 
 /// Returns the script that a shell loads to complete `skein`, or `None` for a shell that is not supported.
@@ -75,7 +73,7 @@ pub fn services_to_scale(typed: &OsStr) -> Vec<CompletionCandidate> {
 
 /// Completes the names of contexts, which are stored in a file on this machine.
 pub fn contexts(typed: &OsStr) -> Vec<CompletionCandidate> {
-    let contexts = context::load(&context::path(&environment()));
+    let contexts = contexts::load(&contexts::path(&environment()));
     matching(typed, contexts.map(|contexts| contexts.names()).unwrap_or_default())
 }
 

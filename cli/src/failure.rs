@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use crate::{compose::Diagnostic, masters::Repeat, output::text::exact_duration};
+use crate::{compose::Diagnostic, output::text::exact_duration};
 
 pub const EXIT_FAILED: u8 = 1;
 pub const EXIT_NOT_CONVERGED: u8 = 2;
@@ -30,7 +30,7 @@ pub enum Failure {
     /// The master that answered does not belong to a cluster yet.
     NotFormed { address: String, name: String },
     /// Masters answered, but none could complete the request within the timeout.
-    GaveUp { after: Duration, last: Attempt, repeat: Repeat, outcome_unknown: bool },
+    GaveUp { after: Duration, last: Attempt, is_read: bool, outcome_unknown: bool },
     /// The cluster refused the request.
     Refused(Refusal),
     /// The cluster accepted the request, but did not reach the desired state.
@@ -259,7 +259,7 @@ impl fmt::Display for Failure {
                  next, to add it to a cluster: skein --master MEMBER cluster add-master {name} --api-address {address} \
                  --cluster-address HOST:PORT"
             ),
-            Self::GaveUp { after, last, repeat, outcome_unknown } => {
+            Self::GaveUp { after, last, is_read, outcome_unknown } => {
                 write!(
                     f,
                     "no master could answer within {}; the last error was {last}",
@@ -269,7 +269,7 @@ impl fmt::Display for Failure {
                     f.write_str("\nthe change may have been made: check before you repeat the command")?;
                 }
                 f.write_str("\nnext: skein cluster status")?;
-                if *repeat == Repeat::Read {
+                if *is_read {
                     f.write_str(", or add --stale to read from a master that has no leader")?;
                 }
                 Ok(())

@@ -6,10 +6,11 @@ use std::{
     process::ExitCode,
 };
 
-use skein_cli::{World, terminal::Terminal};
+use clap::CommandFactory as _;
+use skein_cli::{World, args::Cli, terminal::Terminal};
 
 fn main() -> ExitCode {
-    skein_cli::completion::answer_shell();
+    skein_cli::completion::answer_shell(Cli::command);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -340,7 +340,7 @@ impl<'a> Search<'a> {
         Failure::GaveUp {
             after: self.began.elapsed(),
             last,
-            repeat: self.repeat,
+            is_read: self.repeat == Repeat::Read,
             outcome_unknown: self.outcome_unknown,
         }
     }

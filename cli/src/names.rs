@@ -2,7 +2,6 @@
 
 use crate::{
     api::Api,
-    command,
     compose::STACK_LABEL,
     failure::Failure,
     output::{
@@ -83,9 +82,7 @@ pub async fn all(api: &Api, kind: Kind) -> Result<Vec<String>, Failure> {
             let services = api.services(&[(STACK_LABEL, "")]).await?;
             StackSummary::of(&services).into_iter().map(|stack| stack.name).collect()
         }
-        Kind::Config => {
-            api.configs().await?.iter().map(|one| command::config::name(one).to_owned()).collect()
-        }
+        Kind::Config => api.configs().await?.into_iter().filter_map(|one| Some(one.spec?.name)).collect(),
         Kind::Pool => api.pools().await?.into_iter().filter_map(|one| Some(one.spec?.name)).collect(),
         Kind::Master => api.status().await?.members.into_iter().map(|member| member.name).collect(),
         Kind::Secret => api.secrets().await?.into_iter().map(|secret| secret.name).collect(),

@@ -8,8 +8,8 @@ use skein_common::access::Digest;
 use skein_security::{Purpose, TokenText};
 
 use crate::{
-    command::context::{self, Context},
     connection::{Access, is_socket},
+    contexts::{self, Context},
     failure::Failure,
     masters::{DEFAULT_PORT, parse_address},
 };
@@ -53,16 +53,16 @@ pub fn choose(
     environment: &BTreeMap<String, String>,
 ) -> Result<Target, Failure> {
     let given: Vec<String> = masters.iter().filter(|text| !text.is_empty()).cloned().collect();
-    let path = context::path(environment);
+    let path = contexts::path(environment);
     let (addresses, known) = if given.is_empty() {
-        match context::load(&path)?.get(context)? {
+        match contexts::load(&path)?.get(context)? {
             Some(context) => (parse(&context.masters)?, context.clone()),
             None => (vec![of_this_machine(Path::new(SOCKETS))], Context::default()),
         }
     } else {
         let addresses = parse(&given)?;
         // Masters that are named need no contexts, so an unreadable file does not matter.
-        let known = context::load(&path).unwrap_or_default().with_master(&addresses);
+        let known = contexts::load(&path).unwrap_or_default().with_master(&addresses);
         (addresses, known.unwrap_or_default())
     };
     let access = if addresses.iter().all(|address| is_socket(address)) {

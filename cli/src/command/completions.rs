@@ -1,8 +1,6 @@
 //! `skein completions`: prints the script that makes a shell complete commands, options and names.
 
-use clap::CommandFactory as _;
-
-use crate::{args::Cli, completion, failure::Failure, terminal::Terminal};
+use crate::{completion, failure::Failure, terminal::Terminal};
 
 /// Print a script that makes a shell complete skein's commands, options and names
 ///
@@ -21,10 +19,10 @@ pub struct Args {
 
 /// # Errors
 /// When standard output cannot be written.
-pub fn run(terminal: &Terminal, args: &Args) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, mut skein: clap::Command, args: &Args) -> Result<(), Failure> {
     let script = completion::script(args.shell).unwrap_or_else(|| {
         let mut script = Vec::new();
-        clap_complete::generate(args.shell, &mut Cli::command(), "skein", &mut script);
+        clap_complete::generate(args.shell, &mut skein, "skein", &mut script);
         String::from_utf8_lossy(&script).into_owned()
     });
     Ok(terminal.print(&script)?)

@@ -95,7 +95,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     }
 }
 
-pub fn name(config: &Config) -> &str {
+fn name(config: &Config) -> &str {
     config.spec.as_ref().map_or("", |spec| spec.name.as_str())
 }
 

@@ -7,11 +7,11 @@ use std::path::Path;
 use skein_proto::v1::LoginResponse;
 use skein_security::{Purpose, TokenText};
 
-use super::context::{self, Context};
 use crate::{
     api::Api,
     app::App,
     connection::Access,
+    contexts::{self, Context},
     failure::Failure,
     masters::Masters,
     output::{Format, access::rights},
@@ -99,20 +99,20 @@ impl LoginArgs {
 /// When the masters refuse the token, or the login cannot be stored.
 pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
     let (token, addresses) = args.parse()?;
-    let path = context::path(&app.environment);
-    let mut contexts = context::load(&path)?;
+    let path = contexts::path(&app.environment);
+    let mut contexts = contexts::load(&path)?;
     let LoginResponse { token: received, user, .. } = app.api.log_in(token.to_string()).await?;
     let pin = token.pin.map(|pin| pin.to_string());
     let mut login = Context { masters: addresses, pin, token: Some(received) };
     let name = contexts.log_in(app.context.as_deref(), login.clone());
-    context::save(&path, &contexts)?;
+    contexts::save(&path, &contexts)?;
     for address in all_masters(app, &token, &login).await {
         if !login.masters.contains(&address) {
             login.masters.push(address);
         }
     }
     contexts.log_in(Some(&name), login);
-    context::save(&path, &contexts)?;
+    contexts::save(&path, &contexts)?;
     let user = user.unwrap_or_default();
     app.print_done(
         &user,
@@ -127,10 +127,10 @@ pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
 pub fn follow_cluster_key(app: &App) {
     let access = app.api.masters.access();
     let Some((former, new)) = access.pin().zip(access.successor()) else { return };
-    let path = context::path(&app.environment);
-    let stored = context::load(&path).and_then(|mut contexts| {
+    let path = contexts::path(&app.environment);
+    let stored = contexts::load(&path).and_then(|mut contexts| {
         let is_known = contexts.follow(former, new);
-        if is_known { context::save(&path, &contexts).map(|()| true) } else { Ok(false) }
+        if is_known { contexts::save(&path, &contexts).map(|()| true) } else { Ok(false) }
     });
     match stored {
         Ok(true) => {}
@@ -154,12 +154,12 @@ async fn all_masters(app: &App, token: &TokenText, login: &Context) -> Vec<Strin
 /// # Errors
 /// When there is no such context, or the file cannot be written.
 pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Result<(), Failure> {
-    let mut contexts = context::load(path)?;
+    let mut contexts = contexts::load(path)?;
     let (name, was_logged_in) = contexts.log_out(context)?;
     if !was_logged_in {
         return Ok(terminal.print_line(&format!("{name} has no login"))?);
     }
-    context::save(path, &contexts)?;
+    contexts::save(path, &contexts)?;
     terminal.print_line(&format!("logged out of {name}"))?;
     terminal.note("the token itself stays valid until an admin ends it: skein token rm ID");
     Ok(())

@@ -3,9 +3,7 @@
 
 use std::path::PathBuf;
 
-use clap::CommandFactory as _;
-
-use crate::{args::Cli, failure::Failure};
+use crate::failure::Failure;
 
 /// Write a manual page for skein and for each of its commands into a folder
 #[derive(Debug, clap::Args)]
@@ -17,8 +15,8 @@ pub struct Args {
 
 /// # Errors
 /// When the folder cannot be written to.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub fn run(skein: clap::Command, args: &Args) -> Result<(), Failure> {
     let failed =
         |error| Failure::Failed(format!("cannot write manual pages to {}: {error}", args.folder.display()));
-    clap_mangen::generate_to(Cli::command(), &args.folder).map_err(failed)
+    clap_mangen::generate_to(skein, &args.folder).map_err(failed)
 }

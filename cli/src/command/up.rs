@@ -19,8 +19,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use skein_proto::v1::Liveness;
 use tokio::time::{Instant, sleep};
 
-use super::context::{self, Context};
-use crate::{api::Api, connection::Access, failure::Failure, masters::Masters, terminal::Terminal};
+use crate::{
+    api::Api,
+    connection::Access,
+    contexts::{self, Context},
+    failure::Failure,
+    masters::Masters,
+    terminal::Terminal,
+};
 
 const MASTER: &str = "skein-master";
 const AGENT: &str = "skein-agent";
@@ -264,10 +270,10 @@ pub async fn up(
     let api =
         Api::new(Masters::new(vec![local.clone()], Access::default(), READY_WITHIN, Box::new(|_| {})), false);
     wait(&api, &[&master, &agent]).await?;
-    let path = context::path(environment);
-    let mut contexts = context::load(&path)?;
+    let path = contexts::path(environment);
+    let mut contexts = contexts::load(&path)?;
     contexts.log_in(Some(CONTEXT), Context { masters: vec![local], ..Context::default() });
-    context::save(&path, &contexts)?;
+    contexts::save(&path, &contexts)?;
     terminal.print_line(&format!("a cluster runs on this machine; its API is at {address}"))?;
     terminal.note("next: skein stack deploy -c compose.yaml NAME, or skein down");
     Ok(())

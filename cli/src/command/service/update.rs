@@ -296,7 +296,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::{args::Cli, command::Command};
 
     fn change_of(line: &str) -> Change {
         let cli = Cli::try_parse_from(format!("skein service update web {line}").split_whitespace());

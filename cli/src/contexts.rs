@@ -1,0 +1,309 @@
+//! Reads and writes the file of contexts. A context is a name for a cluster, with its masters and the login.
+//!
+//! The file is TOML: `current = "prod"` and `[contexts.prod] masters = ["m1:7070", ...]`. `skein login` adds `pin` and
+//! `token`.
+//! Invariant: only the user can read a file with a token, and no command shows the token.
+
+use std::{
+    collections::BTreeMap,
+    fs::{OpenOptions, Permissions},
+    io::{self, Write as _},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skein_common::{Timestamp, access::Digest};
+
+use crate::{
+    failure::Failure,
+    files,
+    masters::parse_address,
+    output::{Column, Row, column},
+    suggest,
+};
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Contexts {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    current: Option<String>,
+    #[serde(default)]
+    contexts: BTreeMap<String, Context>,
+}
+
+/// One cluster.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Context {
+    pub masters: Vec<String>,
+    /// What identifies the cluster, in hexadecimal digits. Without it connections are not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pin: Option<String>,
+    /// `skt_...`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+}
+
+impl Context {
+    fn has_one_of(&self, masters: &[String]) -> bool {
+        self.masters.iter().filter_map(|text| parse_address(text).ok()).any(|one| masters.contains(&one))
+    }
+}
+
+/// Returns the path of the file: `SKEIN_CONTEXTS`, else a path below `XDG_CONFIG_HOME` or `~/.config`.
+pub fn path(environment: &BTreeMap<String, String>) -> PathBuf {
+    let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty());
+    if let Some(path) = variable("SKEIN_CONTEXTS") {
+        return PathBuf::from(path);
+    }
+    let folder = match variable("XDG_CONFIG_HOME") {
+        Some(folder) => PathBuf::from(folder),
+        None => PathBuf::from(variable("HOME").map_or("/", String::as_str)).join(".config"),
+    };
+    folder.join("skein/contexts.toml")
+}
+
+/// Reads the file. If it does not exist, there are no contexts.
+///
+/// # Errors
+/// When the file cannot be read or is invalid.
+pub fn load(path: &Path) -> Result<Contexts, Failure> {
+    let text = match files::read_text(path, files::MAX_TEXT_BYTES) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contexts::default()),
+        Err(error) => return Err(Failure::Usage(format!("{}: {error}", path.display()))),
+    };
+    toml::from_str(&text).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))
+}
+
+impl Contexts {
+    /// Returns the named context, or the current one. Returns `None` if there is no current context.
+    ///
+    /// # Errors
+    /// When the context is not in the file.
+    pub fn get(&self, name: Option<&str>) -> Result<Option<&Context>, Failure> {
+        let Some(name) = name.or(self.current.as_deref()) else { return Ok(None) };
+        self.contexts.get(name).map(Some).ok_or_else(|| self.unknown(name))
+    }
+
+    /// Returns the context that has one of these masters; of several, the current one.
+    pub fn with_master(&self, masters: &[String]) -> Option<Context> {
+        let current = self.current.as_ref().and_then(|name| self.contexts.get(name));
+        let mut all = current.into_iter().chain(self.contexts.values());
+        all.find(|context| context.has_one_of(masters)).cloned()
+    }
+
+    /// # Errors
+    /// When there is no such context.
+    pub fn make_current(&mut self, name: &str) -> Result<(), Failure> {
+        self.get(Some(name))?;
+        self.current = Some(name.to_owned());
+        Ok(())
+    }
+
+    /// Adds or replaces a context. It becomes current if no other is. Other addresses of the same cluster keep the login.
+    pub fn add(&mut self, name: &str, masters: Vec<String>) {
+        let known = self.contexts.remove(name).filter(|known| known.has_one_of(&masters));
+        self.contexts.insert(name.to_owned(), Context { masters, ..known.unwrap_or_default() });
+        self.current.get_or_insert_with(|| name.to_owned());
+    }
+
+    /// # Errors
+    /// When there is no such context.
+    pub fn remove(&mut self, name: &str) -> Result<(), Failure> {
+        self.contexts.remove(name).ok_or_else(|| self.unknown(name))?;
+        self.current.take_if(|current| current == name);
+        Ok(())
+    }
+
+    /// Stores a login and makes it current. Returns the name of the context: the given one, else that of the same
+    /// cluster, else the host or the address of its first master.
+    pub fn log_in(&mut self, name: Option<&str>, context: Context) -> String {
+        let find = |is_same: &dyn Fn(&Context) -> bool| {
+            self.contexts.iter().find(|(_, known)| is_same(known)).map(|(name, _)| name.clone())
+        };
+        let known = find(&|known| known.pin == context.pin)
+            .or_else(|| find(&|known| known.has_one_of(&context.masters)));
+        let new = || {
+            let address = context.masters.first().map_or("default", String::as_str);
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+            if self.contexts.contains_key(host) { address.to_owned() } else { host.to_owned() }
+        };
+        let name = name.map(str::to_owned).or(known).unwrap_or_else(new);
+        self.contexts.insert(name.clone(), context);
+        self.current = Some(name.clone());
+        name
+    }
+
+    /// Knows a cluster by its new pin from now on. Returns whether a context had the former one.
+    pub fn follow(&mut self, former: Digest, new: Digest) -> bool {
+        let (former, mut found) = (former.to_string(), false);
+        for context in self.contexts.values_mut() {
+            if context.pin.as_deref().is_some_and(|pin| pin.eq_ignore_ascii_case(&former)) {
+                (context.pin, found) = (Some(new.to_string()), true);
+            }
+        }
+        found
+    }
+
+    /// Removes the token of the named or current context. Returns the name of the context, and whether it had a token.
+    ///
+    /// # Errors
+    /// When there is no such context.
+    pub fn log_out(&mut self, name: Option<&str>) -> Result<(String, bool), Failure> {
+        let none = || Failure::Usage("there is no current context\nnext: skein context ls".to_owned());
+        let name = name.map(str::to_owned).or_else(|| self.current.clone()).ok_or_else(none)?;
+        match self.contexts.get_mut(&name) {
+            Some(context) => Ok((name, context.token.take().is_some())),
+            None => Err(self.unknown(&name)),
+        }
+    }
+
+    fn unknown(&self, name: &str) -> Failure {
+        let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
+        let existing = if known.is_empty() {
+            "; none has been added yet".to_owned()
+        } else {
+            format!("; the contexts are {}", known.join(", "))
+        };
+        let meant = suggest::question(name, known).map(|question| format!("\n{question}"));
+        Failure::Usage(format!(
+            "there is no context {name}{existing}{}\nnext: skein context add {name} HOST:PORT,...",
+            meant.unwrap_or_default()
+        ))
+    }
+
+    pub fn names(&self) -> Vec<String> {
+        self.contexts.keys().cloned().collect()
+    }
+
+    pub fn rows(&self) -> Vec<ContextRow> {
+        let row = |(name, context): (&String, &Context)| ContextRow {
+            name: name.clone(),
+            current: self.current.as_ref() == Some(name),
+            context: context.clone(),
+        };
+        self.contexts.iter().map(row).collect()
+    }
+}
+
+/// Replaces the file.
+///
+/// # Errors
+/// When it cannot be written.
+pub fn save(path: &Path, contexts: &Contexts) -> Result<(), Failure> {
+    let wrong = |error: &dyn std::fmt::Display| Failure::Failed(format!("{}: {error}", path.display()));
+    let text = toml::to_string(contexts).map_err(|error| wrong(&error))?;
+    if let Some(folder) = path.parent() {
+        std::fs::create_dir_all(folder).map_err(|error| wrong(&error))?;
+    }
+    // The file is replaced atomically, so that another process never reads half of it.
+    let fresh = path.with_extension("toml.new");
+    let is_secret = contexts.contexts.values().any(|context| context.token.is_some());
+    write(&fresh, &text, is_secret).map_err(|error| wrong(&error))?;
+    std::fs::rename(&fresh, path).map_err(|error| wrong(&error))
+}
+
+fn write(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
+    let mode = if is_secret { 0o600 } else { 0o666 };
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
+    if is_secret {
+        // An interrupted command may have left the file with other permissions.
+        file.set_permissions(Permissions::from_mode(mode))?;
+    }
+    file.write_all(text.as_bytes())
+}
+
+pub struct ContextRow {
+    name: String,
+    current: bool,
+    context: Context,
+}
+
+impl Row for ContextRow {
+    const COLUMNS: &'static [Column] =
+        &[column("CURRENT"), column("NAME"), column("LOGIN"), column("MASTERS")];
+
+    fn cells(&self, _now: Timestamp) -> Vec<String> {
+        let mark = |is_set, mark: &str| if is_set { mark.to_owned() } else { String::new() };
+        vec![
+            mark(self.current, "*"),
+            self.name.clone(),
+            mark(self.context.token.is_some(), "yes"),
+            self.context.masters.join(","),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn json(&self) -> Value {
+        let Context { masters, pin, token } = &self.context;
+        json!({
+            "name": self.name, "current": self.current, "masters": masters, "pin": pin, "loggedIn": token.is_some()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn context(master: &str, pin: Option<&str>, token: Option<&str>) -> Context {
+        let text = |text: Option<&str>| text.map(str::to_owned);
+        Context { masters: vec![master.to_owned()], pin: text(pin), token: text(token) }
+    }
+
+    #[test]
+    fn only_the_user_reads_a_file_with_a_token() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("contexts.toml");
+        let mode = || std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+        // As older versions wrote it.
+        std::fs::write(&path, "current = \"a\"\n[contexts.a]\nmasters = [\"m1:7070\"]\n").unwrap();
+        std::fs::write(path.with_extension("toml.new"), "left behind").unwrap();
+        let mut contexts = load(&path).unwrap();
+        assert_eq!(contexts.log_in(None, context("m1:7070", Some("07"), Some("skt_x"))), "a");
+        save(&path, &contexts).unwrap();
+        assert_eq!(mode(), 0o600);
+        assert!(load(&path).unwrap() == contexts);
+        assert!(!contexts.rows().iter().any(|row| row.json().to_string().contains("skt_")));
+        assert_eq!(contexts.log_out(None).unwrap(), ("a".to_owned(), true));
+        assert_eq!(contexts.log_out(Some("a")).unwrap(), ("a".to_owned(), false));
+        assert!(contexts.get(None).unwrap().is_some_and(|known| known.pin.as_deref() == Some("07")));
+    }
+
+    #[test]
+    fn a_new_cluster_key_changes_all_contexts_of_the_cluster() {
+        let [first, second, other] = [1, 2, 3].map(|byte| Digest([byte; 32]));
+        let mut contexts = Contexts::default();
+        for (name, pin) in [("a", first), ("b", other), ("c", first)] {
+            contexts.log_in(Some(name), context("m1:7070", Some(&pin.to_string()), Some("skt_x")));
+        }
+        assert!(contexts.follow(first, second));
+        let pins: Vec<_> = contexts.contexts.values().map(|context| context.pin.clone().unwrap()).collect();
+        assert_eq!(pins, [second, other, second].map(|pin| pin.to_string()));
+        assert!(!contexts.follow(first, second));
+    }
+
+    #[test]
+    fn a_login_finds_the_context_of_its_cluster() {
+        let mut contexts = Contexts::default();
+        for (name, master, pin, expected) in [
+            (None, "m1:7070", "01", "m1"),
+            (None, "10.0.0.9:7070", "01", "m1"),
+            (None, "m1:7080", "02", "m1:7080"),
+            // The cluster at this address was set up anew.
+            (None, "m1:7080", "05", "m1:7080"),
+            (Some("prod"), "p1:7070", "03", "prod"),
+            (None, "p2:7070", "03", "prod"),
+            (None, "[::1]:7070", "04", "[::1]"),
+        ] {
+            let found = contexts.log_in(name, context(master, Some(pin), None));
+            assert_eq!((found.as_str(), contexts.current.as_deref()), (expected, Some(expected)));
+        }
+    }
+}

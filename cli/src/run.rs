@@ -1,0 +1,150 @@
+//! Runs one command line: parses it, connects to the masters if the command needs them, and reports a failure.
+
+use std::{collections::BTreeMap, ffi::OsString, path::PathBuf, rc::Rc};
+
+use clap::{CommandFactory as _, Parser as _};
+
+use crate::{
+    api::Api,
+    app::App,
+    args::{Cli, Global, OVERVIEW},
+    command::{self, Command, cluster, completions, context, login, manual, simulate, up},
+    contexts, docker,
+    failure::{EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
+    formation,
+    masters::Masters,
+    target,
+    terminal::Terminal,
+};
+
+/// The exit code that shells report for a command that Ctrl-C ended.
+const EXIT_INTERRUPTED: u8 = 130;
+
+/// The environment in which a command runs.
+pub struct World {
+    pub environment: BTreeMap<String, String>,
+    pub folder: PathBuf,
+}
+
+/// Runs one command line and returns its exit code. `interrupt` ends it early.
+pub async fn run(
+    arguments: impl IntoIterator<Item = OsString>,
+    world: World,
+    terminal: impl FnOnce(bool) -> Terminal,
+    interrupt: impl Future<Output = ()>,
+) -> u8 {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let mut cli = match Cli::try_parse_from(&arguments) {
+        Ok(cli) => cli,
+        Err(error) => return explain(&error, &arguments, &terminal(false)),
+    };
+    (cli.global.master, cli.global.context) =
+        target::named(cli.global.master, cli.global.context, &world.environment);
+    let terminal = terminal(cli.global.quiet);
+    let Some(command) = cli.command else {
+        return finish(terminal.print_line(OVERVIEW).map_err(Failure::from), &terminal);
+    };
+    match command {
+        Command::Completions(args) => finish(completions::run(&terminal, Cli::command(), &args), &terminal),
+        Command::Manual(args) => finish(manual::run(Cli::command(), &args), &terminal),
+        Command::Simulate(command) => {
+            finish(simulate::run(&terminal, cli.global.output, &command), &terminal)
+        }
+        Command::Context(command) => {
+            let path = contexts::path(&world.environment);
+            finish(context::run(&terminal, cli.global.output, &path, command), &terminal)
+        }
+        Command::Logout(_) => {
+            let path = contexts::path(&world.environment);
+            finish(login::log_out(&terminal, &path, cli.global.context.as_deref()), &terminal)
+        }
+        Command::Up(args) => {
+            let ended = tokio::select! {
+                ended = up::up(&terminal, &world.environment, &args) => ended,
+                () = interrupt => return EXIT_INTERRUPTED,
+            };
+            finish(ended, &terminal)
+        }
+        Command::Down(args) => finish(up::down(&terminal, &world.environment, &args).await, &terminal),
+        command => {
+            let terminal = Rc::new(terminal);
+            match connect(&cli.global, &command, world, &terminal) {
+                Ok(app) => with_cluster(&app, command, interrupt).await,
+                Err(failure) => finish(Err(failure), &terminal),
+            }
+        }
+    }
+}
+
+async fn with_cluster(app: &App, command: Command, interrupt: impl Future<Output = ()>) -> u8 {
+    tokio::select! {
+        result = Box::pin(command::run(app, command)) => {
+            let result = match result {
+                Err(failure) => Err(command::with_suggestion(app, failure).await),
+                done => done,
+            };
+            login::follow_cluster_key(app);
+            finish(result, &app.terminal)
+        }
+        failure = formation::is_missing(&app.api.masters) => finish(Err(failure), &app.terminal),
+        () = interrupt => {
+            let note = app.interrupt_note();
+            if note.is_empty() {
+                return EXIT_INTERRUPTED;
+            }
+            app.terminal.say(&note);
+            EXIT_NOT_CONVERGED
+        }
+    }
+}
+
+/// Explains a command line that cannot be parsed. For a Docker command it names the equivalent Skein command instead of
+/// one with a similar name.
+fn explain(error: &clap::Error, arguments: &[OsString], terminal: &Terminal) -> u8 {
+    if error.use_stderr() {
+        let text = error.render().to_string();
+        let words: Vec<String> =
+            arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+        match docker::hint(&words) {
+            Some(hint) => terminal.say(&format!("{}\n{hint}", text.lines().next().unwrap_or_default())),
+            None => terminal.say(text.trim_end()),
+        }
+        return EXIT_USAGE;
+    }
+    finish(terminal.print(&error.render().to_string()).map_err(Failure::from), terminal)
+}
+
+fn finish(result: Result<(), Failure>, terminal: &Terminal) -> u8 {
+    match result {
+        Ok(()) => 0,
+        Err(failure) => {
+            if !failure.is_silent() {
+                let is_about_files = matches!(&failure, Failure::File(_))
+                    || matches!(&failure, Failure::NoPlan(why) if matches!(**why, Failure::File(_)));
+                let prefix = if is_about_files { "" } else { "skein: " };
+                terminal.say(&format!("{prefix}{failure}"));
+            }
+            failure.exit_code()
+        }
+    }
+}
+
+fn connect(
+    global: &Global,
+    command: &Command,
+    world: World,
+    terminal: &Rc<Terminal>,
+) -> Result<App, Failure> {
+    let target = match command {
+        Command::Login(args) => args.target()?,
+        // A locked master answers only on its own socket.
+        Command::Cluster(cluster::Command::Unlock(_)) if global.master.is_empty() => target::this_machine(),
+        _ => target::choose(&global.master, global.context.as_deref(), &world.environment)?,
+    };
+    let speaker = Rc::clone(terminal);
+    let notice = Box::new(move |text: &str| speaker.note(&format!("skein: {text}")));
+    let masters = Masters::new(target.addresses, target.access, global.timeout, notice);
+    let api = Api::new(masters, global.stale);
+    let context = global.context.clone();
+    Ok(App::new(api, Rc::clone(terminal), global.output, world.environment, world.folder, context))
+}
