@@ -1,34 +1,15 @@
 //! Checks that the top-level modules of a crate have no import cycles, so that each can be read after the modules that
 //! it uses.
 //!
-//! Tests, and modules that only tests use, do not count. `CRATES` lists the crates that follow the rule. Add a crate
-//! there once its last cycle is gone.
+//! Tests, and modules that only tests use, do not count.
 //! Deliberately not here: dependencies between crates, which are in their manifests (`tidy.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{SourceFile, check, sources};
 
-const CRATES: &[&str] = &[
-    "agent",
-    "agent/balancer",
-    "agent/core",
-    "cli/output",
-    "cli/simulate",
-    "common",
-    "common/security",
-    "common/shell",
-    "master",
-    "master/autoscaler",
-    "master/backup",
-    "master/consensus",
-    "master/metrics",
-    "master/planner",
-    "master/state",
-    "proto",
-];
-/// Stands for the items that `lib.rs` itself defines.
-const ROOT: &str = "lib.rs";
+/// Stands for the items that the root file of a crate defines itself: `lib.rs`, or `main.rs` if there is no library.
+const ROOT: &str = "the root file";
 
 /// The modules that each module uses, with a file that shows the use.
 type Uses = BTreeMap<String, BTreeMap<String, String>>;
@@ -37,7 +18,9 @@ type Uses = BTreeMap<String, BTreeMap<String, String>>;
 fn modules_do_not_import_each_other_in_a_circle() {
     let files = sources();
     let mut breaches = Vec::new();
-    for name in CRATES {
+    let crates: Vec<_> = files.iter().filter_map(|file| file.path.strip_suffix("/Cargo.toml")).collect();
+    assert!(crates.contains(&"master/planner"), "the crates are found: {crates:?}");
+    for name in crates {
         let found = Crate::read(name, &files);
         assert!(!found.files.is_empty(), "{name} has modules");
         let uses = found.uses();
@@ -49,7 +32,7 @@ fn modules_do_not_import_each_other_in_a_circle() {
 struct Crate<'a> {
     /// The top-level modules, without those that only tests have.
     modules: BTreeSet<&'a str>,
-    /// Names that `lib.rs` re-exports, and the modules that define them.
+    /// Names that the root file re-exports, and the modules that define them.
     exported: BTreeMap<String, &'a str>,
     root: &'a str,
     /// The module path and the text of each file.
@@ -62,7 +45,8 @@ impl<'a> Crate<'a> {
         let inside = files.iter().filter_map(|file| Some((file.path.strip_prefix(&folder)?, file)));
         let sources: Vec<_> =
             inside.filter_map(|(path, file)| Some((path.strip_suffix(".rs")?, file))).collect();
-        let (_, root) = sources.iter().find(|(path, _)| *path == "lib").expect("a library");
+        let named = |name: &str| sources.iter().find(|(path, _)| *path == name);
+        let (_, root) = named("lib").or_else(|| named("main")).expect("a library or a program");
         let mut modules = BTreeSet::new();
         let mut attribute = "";
         for line in root.text.lines() {
