@@ -24,11 +24,11 @@ use tokio::signal::unix::{SignalKind, signal};
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    // Huge pages more than doubled the memory of an idle master, and brought nothing under load. This comes first,
+    // because a page that is already huge stays so. Older kernels cannot switch them off.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let done = match Task::parse(std::env::args_os()) {
         Ok(Task::Run(config)) => {
-            // They more than doubled the memory of an idle master, and brought nothing under load. Older kernels cannot
-            // switch them off.
-            let _ = rustix::thread::disable_transparent_huge_pages(true);
             // openraft logs a warning with every heartbeat to a dead peer. The store logs the same once, and all fatal
             // errors.
             logs::init(config.log_format, "info,openraft=off", None);

@@ -56,6 +56,20 @@ async fn a_cluster_lives_through_everything() -> Result<()> {
     cluster.finish(ALLOWED).await
 }
 
+/// A few huge pages are a third of the memory of an idle master.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_master_uses_no_huge_pages() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &Flags::default()).await?;
+    let pid = cluster.masters[0].process.pid().context("the master runs")?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    ensure!(status.contains("THP_enabled:\t0"), "the kernel may give it huge pages");
+    // The kernel marks with `hg` the memory for which a process has asked for huge pages.
+    let mappings = fs::read_to_string(format!("/proc/{pid}/smaps"))?;
+    let mut flags = mappings.lines().filter_map(|line| line.strip_prefix("VmFlags:"));
+    ensure!(!flags.any(|flags| flags.contains(" hg")), "its allocator asks for huge pages");
+    cluster.finish(&[]).await
+}
+
 /// Starts a container without our labels, one of another cluster, and one of another node of this cluster.
 async fn foreign_containers(cluster: &Deployment) -> Result<Vec<(skein_tests::docker::Foreign, Container)>> {
     let mut made = Vec::new();
