@@ -114,5 +114,7 @@ async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
     let volumes = cluster.skein(&["volume", "ls"]).await?;
     ensure!(volumes.matches("shop_data").count() >= 2, "{volumes}");
     cluster.skein(&["stack", "rm", "shop"]).await?;
+    // The command does not wait for the container of an instance that was replaced while its node was down.
+    cluster.no_containers(LIMIT).await?;
     cluster.finish(ENDING).await
 }
