@@ -20,6 +20,7 @@ use super::{
         Fate::{Read, Refused},
         Keys,
     },
+    write_yaml::put_unless_empty,
     yaml::{self, Dialect, Node, Value},
 };
 
@@ -293,36 +294,22 @@ fn email(field: &Field<'_>, report: &mut Report) -> Option<EmailTarget> {
 #[must_use]
 pub fn print(config: &AlertConfig) -> Json {
     let mut top = Map::new();
-    put(&mut top, "labels", print_labels(&config.labels));
-    put(&mut top, "disabled", json!(config.disabled));
-    put(&mut top, "rules", config.rules.iter().map(print_rule).collect());
+    put_unless_empty(&mut top, "labels", print_labels(&config.labels));
+    put_unless_empty(&mut top, "disabled", json!(config.disabled));
+    put_unless_empty(&mut top, "rules", config.rules.iter().map(print_rule).collect());
     if config.route != Route::default() {
-        put(&mut top, "route", print_route(&config.route));
+        put_unless_empty(&mut top, "route", print_route(&config.route));
     }
-    put(&mut top, "receivers", config.receivers.iter().map(print_receiver).collect());
+    put_unless_empty(&mut top, "receivers", config.receivers.iter().map(print_receiver).collect());
     let inhibit = config.inhibit.iter().map(|one| {
         let mut map = Map::new();
-        put(&mut map, "source", json!(one.source));
-        put(&mut map, "target", json!(one.target));
-        put(&mut map, "equal", json!(one.equal));
+        put_unless_empty(&mut map, "source", json!(one.source));
+        put_unless_empty(&mut map, "target", json!(one.target));
+        put_unless_empty(&mut map, "equal", json!(one.equal));
         Json::Object(map)
     });
-    put(&mut top, "inhibit", inhibit.collect());
+    put_unless_empty(&mut top, "inhibit", inhibit.collect());
     Json::Object(top)
-}
-
-/// Adds a key, unless its value is empty.
-fn put(map: &mut Map<String, Json>, key: &str, value: Json) {
-    let is_empty = match &value {
-        Json::Null => true,
-        Json::String(text) => text.is_empty(),
-        Json::Array(items) => items.is_empty(),
-        Json::Object(entries) => entries.is_empty(),
-        Json::Bool(_) | Json::Number(_) => false,
-    };
-    if !is_empty {
-        map.insert(key.to_owned(), value);
-    }
 }
 
 fn print_labels(labels: &BTreeMap<String, String>) -> Json {
@@ -342,46 +329,46 @@ fn print_duration(duration: Option<Duration>) -> Json {
 pub fn print_rule(rule: &AlertRule) -> Json {
     let given = |duration: Duration| print_duration(Some(duration).filter(|duration| !duration.is_zero()));
     let mut map = Map::new();
-    put(&mut map, "alert", json!(rule.name));
-    put(&mut map, "expr", json!(rule.expr));
-    put(&mut map, "for", given(rule.hold));
-    put(&mut map, "keep_firing_for", given(rule.keep_firing));
-    put(&mut map, "severity", json!(rule.severity));
-    put(&mut map, "labels", print_labels(&rule.labels));
-    put(&mut map, "annotations", print_labels(&rule.annotations));
+    put_unless_empty(&mut map, "alert", json!(rule.name));
+    put_unless_empty(&mut map, "expr", json!(rule.expr));
+    put_unless_empty(&mut map, "for", given(rule.hold));
+    put_unless_empty(&mut map, "keep_firing_for", given(rule.keep_firing));
+    put_unless_empty(&mut map, "severity", json!(rule.severity));
+    put_unless_empty(&mut map, "labels", print_labels(&rule.labels));
+    put_unless_empty(&mut map, "annotations", print_labels(&rule.annotations));
     Json::Object(map)
 }
 
 fn print_route(route: &Route) -> Json {
     let mut map = Map::new();
-    put(&mut map, "matchers", json!(route.matchers));
-    put(&mut map, "receiver", json!(route.receiver));
+    put_unless_empty(&mut map, "matchers", json!(route.matchers));
+    put_unless_empty(&mut map, "receiver", json!(route.receiver));
     if let Some(group_by) = &route.group_by {
         // Written even if it is empty, because an empty list differs from a missing one.
         map.insert("group_by".to_owned(), json!(group_by));
     }
-    put(&mut map, "group_wait", print_duration(route.group_wait));
-    put(&mut map, "group_interval", print_duration(route.group_interval));
-    put(&mut map, "repeat_interval", print_duration(route.repeat_interval));
+    put_unless_empty(&mut map, "group_wait", print_duration(route.group_wait));
+    put_unless_empty(&mut map, "group_interval", print_duration(route.group_interval));
+    put_unless_empty(&mut map, "repeat_interval", print_duration(route.repeat_interval));
     if route.goes_on {
-        put(&mut map, "continue", json!(true));
+        put_unless_empty(&mut map, "continue", json!(true));
     }
-    put(&mut map, "routes", route.routes.iter().map(print_route).collect());
+    put_unless_empty(&mut map, "routes", route.routes.iter().map(print_route).collect());
     Json::Object(map)
 }
 
 fn print_receiver(receiver: &Receiver) -> Json {
     let (mut map, mut target) = (Map::new(), Map::new());
-    put(&mut map, "name", json!(receiver.name));
+    put_unless_empty(&mut map, "name", json!(receiver.name));
     let kind = match &receiver.kind {
         ReceiverKind::Webhook { url, headers } => {
-            put(&mut target, "url", json!(url));
-            put(&mut target, "headers", print_labels(headers));
+            put_unless_empty(&mut target, "url", json!(url));
+            put_unless_empty(&mut target, "headers", print_labels(headers));
             "webhook"
         }
         ReceiverKind::Alertmanager { urls, headers } => {
-            put(&mut target, "urls", json!(urls));
-            put(&mut target, "headers", print_labels(headers));
+            put_unless_empty(&mut target, "urls", json!(urls));
+            put_unless_empty(&mut target, "headers", print_labels(headers));
             "alertmanager"
         }
         ReceiverKind::Email(email) => {
@@ -389,31 +376,31 @@ fn print_receiver(receiver: &Receiver) -> Json {
             "email"
         }
         ReceiverKind::Exec { command } => {
-            put(&mut target, "command", json!(command));
+            put_unless_empty(&mut target, "command", json!(command));
             "exec"
         }
     };
-    put(&mut map, kind, Json::Object(target));
+    put_unless_empty(&mut map, kind, Json::Object(target));
     if !receiver.send_resolved {
-        put(&mut map, "send_resolved", json!(false));
+        put_unless_empty(&mut map, "send_resolved", json!(false));
     }
-    put(&mut map, "timeout", print_duration(receiver.timeout));
+    put_unless_empty(&mut map, "timeout", print_duration(receiver.timeout));
     Json::Object(map)
 }
 
 fn print_email(email: &EmailTarget) -> Map<String, Json> {
     let mut target = Map::new();
-    put(&mut target, "host", json!(email.host));
+    put_unless_empty(&mut target, "host", json!(email.host));
     if email.port != 0 {
-        put(&mut target, "port", json!(email.port));
+        put_unless_empty(&mut target, "port", json!(email.port));
     }
     if let Some((word, _)) = SECURITY.iter().find(|(_, security)| *security == email.security) {
-        put(&mut target, "security", json!(word));
+        put_unless_empty(&mut target, "security", json!(word));
     }
-    put(&mut target, "from", json!(email.from));
-    put(&mut target, "to", json!(email.to));
-    put(&mut target, "username", json!(email.username));
-    put(&mut target, "password_file", json!(email.password_file));
+    put_unless_empty(&mut target, "from", json!(email.from));
+    put_unless_empty(&mut target, "to", json!(email.to));
+    put_unless_empty(&mut target, "username", json!(email.username));
+    put_unless_empty(&mut target, "password_file", json!(email.password_file));
     target
 }
 

@@ -177,7 +177,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Returns labels from a map or from a list. A label without a value has the empty one.
+    /// Returns labels from a map or from a list. A label without a value gets an empty string.
     pub fn labels(&self, report: &mut Report) -> BTreeMap<String, String> {
         let pairs = self.pairs(report).unwrap_or_default();
         pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()

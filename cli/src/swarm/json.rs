@@ -2,22 +2,15 @@
 
 use serde_json::{Map, Value as Json};
 
+use crate::compose::write_yaml::put_unless_empty;
+
 /// A map in which empty values are left out.
 #[derive(Debug, Default)]
 pub struct Section(Map<String, Json>);
 
 impl Section {
     pub fn put(&mut self, key: &str, value: Json) {
-        let is_empty = match &value {
-            Json::Null => true,
-            Json::Array(items) => items.is_empty(),
-            Json::Object(entries) => entries.is_empty(),
-            Json::String(text) => text.is_empty(),
-            Json::Bool(_) | Json::Number(_) => false,
-        };
-        if !is_empty {
-            self.0.insert(key.to_owned(), value);
-        }
+        put_unless_empty(&mut self.0, key, value);
     }
 
     /// Puts an entry even if it is empty.
