@@ -6,6 +6,7 @@
 
 use std::{
     collections::HashMap,
+    convert::Infallible,
     fmt, io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
@@ -14,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use rustls::server::Acceptor;
 use skein_common::access::Digest;
 use skein_security::{issue_certificates::key_digest, tls::ApiServer};
@@ -42,8 +44,23 @@ const READ_AHEAD: usize = 64 * 1024;
 /// Delay after an error such as too many open files.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Connections that wait to be served.
-pub type Incoming = mpsc::Receiver<Link>;
+/// The connections of one port, which is closed as soon as this is dropped.
+pub struct Incoming {
+    links: mpsc::Receiver<Link>,
+    /// Owns the port. As a task of its own it could keep the port open after the master has stopped.
+    accepting: BoxFuture<'static, Infallible>,
+}
+
+impl Incoming {
+    /// Accepts connections until one is ready to be served. Cancelling this loses none.
+    pub async fn next(&mut self) -> Link {
+        tokio::select! {
+            biased;
+            Some(link) = self.links.recv() => link,
+            never = &mut self.accepting => match never {},
+        }
+    }
+}
 
 /// The other end of a connection, as far as it was proved.
 #[derive(Debug, Clone)]
@@ -156,16 +173,19 @@ pub enum Port {
     Cluster,
 }
 
-/// Accepts connections until `stop`.
-pub fn accept(listener: TcpListener, port: Port, security: Security, stop: CancellationToken) -> Incoming {
-    let (accepted, incoming) = mpsc::channel(ACCEPTED);
-    tokio::spawn(stop.run_until_cancelled_owned(async move {
+/// Accepts connections on a TCP port.
+pub fn accept(listener: TcpListener, port: Port, security: Security) -> Incoming {
+    let (accepted, links) = mpsc::channel(ACCEPTED);
+    let accepting = Box::pin(async move {
         let handshakes = Handshakes::default();
         loop {
             let (stream, address) = match listener.accept().await {
                 Ok(connection) => connection,
                 Err(error) => {
-                    tracing::warn!(error = &error as &dyn std::error::Error, "a connection cannot be accepted");
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "a connection cannot be accepted"
+                    );
                     sleep(RETRY_AFTER).await;
                     continue;
                 }
@@ -183,14 +203,14 @@ pub fn accept(listener: TcpListener, port: Port, security: Security, stop: Cance
                 }
             });
         }
-    }));
-    incoming
+    });
+    Incoming { links, accepting }
 }
 
-/// Accepts connections on the master's own socket until `stop`.
-pub fn accept_local(listener: UnixListener, stop: CancellationToken) -> Incoming {
-    let (accepted, incoming) = mpsc::channel(ACCEPTED);
-    tokio::spawn(stop.run_until_cancelled_owned(async move {
+/// Accepts connections on the master's own socket.
+pub fn accept_local(listener: UnixListener) -> Incoming {
+    let (accepted, links) = mpsc::channel(ACCEPTED);
+    let accepting = Box::pin(async move {
         let peer = Peer { address: None, kind: PeerKind::Socket };
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -198,12 +218,10 @@ pub fn accept_local(listener: UnixListener, stop: CancellationToken) -> Incoming
                 continue;
             };
             let link = Link { stream: Stream::Unix(stream), peer: peer.clone(), key_end: None };
-            if accepted.send(link).await.is_err() {
-                return;
-            }
+            drop(accepted.send(link).await);
         }
-    }));
-    incoming
+    });
+    Incoming { links, accepting }
 }
 
 async fn shake_hands(
@@ -320,6 +338,19 @@ impl AsyncWrite for Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_port_is_closed_without_waiting_for_another_task() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut incoming = accept(listener, Port::Api, Security::default());
+        let client = TcpStream::connect(address).await.unwrap();
+        assert_eq!(incoming.next().await.peer().address, client.local_addr().ok());
+        drop(incoming);
+        // No other task runs in between, because this runtime has one thread.
+        let refused = std::net::TcpStream::connect(address).unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
 
     #[test]
     fn a_client_cannot_take_the_turns_of_others() {

@@ -39,7 +39,7 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
     disable_core_dumps();
     let (found, mut unlock) = watch::channel(None);
     let stop = CancellationToken::new();
-    let incoming = listener::accept_local(own_socket(socket)?, stop.clone());
+    let incoming = listener::accept_local(own_socket(socket)?);
     let keys =
         Routes::default().with(ClusterKeyServiceServer::new(Locked { key: locked, found })).into_handler();
     let only_unlock = Handler::new(move |request| match request.uri().path() {

@@ -96,13 +96,13 @@ impl Serving {
 
     /// Serves agents, users and programs.
     pub(super) fn open_api(&self, access: &Access, listener: TcpListener) -> JoinHandle<()> {
-        let incoming = listener::accept(listener, Port::Api, self.security.clone(), self.stop.clone());
+        let incoming = listener::accept(listener, Port::Api, self.security.clone());
         serve(incoming, self.checked(access, self.routes.clone()), API_FRAME_BYTES, self.stop.clone())
     }
 
     /// Serves root on this machine.
     pub(super) fn open_socket(&self, access: &Access, path: &Path) -> Result<(), StartError> {
-        let incoming = listener::accept_local(own_socket(path)?, self.stop.clone());
+        let incoming = listener::accept_local(own_socket(path)?);
         let service = self.checked(access, self.routes.clone());
         let served = serve(incoming, service, API_FRAME_BYTES, self.stop.clone());
         let (stopped, path) = (self.stop.clone(), path.to_owned());
@@ -128,7 +128,7 @@ impl Serving {
         if !self.security.has_key() {
             return serve_raft(self.store.clone(), listener, stop);
         }
-        let incoming = listener::accept(listener, Port::Cluster, self.security.clone(), stop.clone());
+        let incoming = listener::accept(listener, Port::Cluster, self.security.clone());
         // Masters forward calls of their users over this port, where they can say for whom.
         let routes = self.routes.clone().with(RaftServer::service(self.store.clone()));
         serve(incoming, self.checked(access, routes), CLUSTER_FRAME_BYTES, stop)
@@ -138,7 +138,7 @@ impl Serving {
 /// Serves the cluster port of a master without a cluster key: only Raft, in plain text. After `stop`, the task ends when
 /// the open calls have.
 pub fn serve_raft(store: Store, listener: TcpListener, stop: CancellationToken) -> JoinHandle<()> {
-    let incoming = listener::accept(listener, Port::Cluster, Security::default(), stop.clone());
+    let incoming = listener::accept(listener, Port::Cluster, Security::default());
     let routes = Routes::default().with(RaftServer::service(store));
     serve(incoming, status_codes::corrected(routes.into_handler()), CLUSTER_FRAME_BYTES, stop)
 }
@@ -161,6 +161,7 @@ pub(super) fn own_socket(path: &Path) -> Result<UnixListener, StartError> {
     open().map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
+/// Serves until `stop`. When the task has ended, its port is closed.
 pub(super) fn serve(
     mut incoming: Incoming,
     service: Handler,
@@ -181,7 +182,7 @@ pub(super) fn serve(
         .max_header_list_size(HEADER_BYTES);
     tokio::spawn(async move {
         let connections = TaskTracker::new();
-        while let Some(Some(link)) = stop.run_until_cancelled(incoming.recv()).await {
+        while let Some(link) = stop.run_until_cancelled(incoming.next()).await {
             connections
                 .spawn(serve_connection(http.clone(), link, service.clone(), stop.child_token()).boxed());
         }
