@@ -25,6 +25,9 @@ mod harness;
 mod leaders;
 #[path = "cluster/metrics.rs"]
 mod metrics;
+#[path = "../../tests/src/ports.rs"]
+#[allow(dead_code)] // a part of it is used here
+mod ports;
 #[path = "cluster/security.rs"]
 mod security;
 #[path = "cluster/sessions.rs"]

@@ -3,10 +3,11 @@
 //! Invariant: while a [`Port`] exists, no other run of this harness gets the same number. The system never uses it for
 //! an outgoing connection, because those ports are above [`RANGE`]. A killed master can therefore bind its port again.
 //! Deliberately not here: ports of containers (20000 to 32000, chosen by the cluster), and any dependency on this
-//! crate, because `agent/tests/docker` also includes this file.
+//! crate, because the tests of agents and masters also include this file.
 
 use std::{
     fmt,
+    mem::ManuallyDrop,
     net::{Ipv4Addr, TcpListener, UdpSocket},
     ops::Range,
     sync::Arc,
@@ -60,6 +61,12 @@ impl Port {
     #[must_use]
     pub fn number(&self) -> u16 {
         self.number
+    }
+
+    /// Keeps the reservation until this process ends, and returns the number.
+    #[must_use]
+    pub fn keep(self) -> u16 {
+        ManuallyDrop::new(self).number
     }
 
     /// `127.0.0.1:<number>`.

@@ -3,7 +3,6 @@
 use std::{
     future::Future,
     io::{Read, Write},
-    mem::ManuallyDrop,
     net::{Ipv4Addr, TcpStream},
     thread,
     time::Duration,
@@ -171,7 +170,7 @@ pub fn published(mut config: ContainerConfig) -> (ContainerConfig, u16) {
 
 /// Returns a port that no other test gets while this process lives, because containers may use it late, or again.
 pub fn free_port() -> u16 {
-    ManuallyDrop::new(Port::reserve().expect("a free port")).number()
+    Port::reserve().expect("a free port").keep()
 }
 
 /// Asks the sample behind a published port; `None` while it does not answer.

@@ -14,13 +14,16 @@ use skein_common::{
     service::{BalancePolicy, Protocol},
 };
 use skein_proto::v1::{session_request, session_response};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
-use super::scripted::{CALM, Master, Session, config};
+use super::{
+    ports::Port,
+    scripted::{CALM, Master, Session, config},
+};
 
-/// Returns a port that is free at the moment.
-pub async fn free_port() -> u16 {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap().local_addr().unwrap().port()
+/// Returns a port that no other test gets.
+pub fn free_port() -> u16 {
+    Port::reserve().unwrap().keep()
 }
 
 pub fn asleep(term: u64, port: u16) -> EndpointsUpdate {
@@ -81,7 +84,7 @@ async fn who_waits_for_a_service_without_instances_is_told_at_once() {
     let (mut session, _) = master.greeted().await;
     // Far longer than any wait here, so every heartbeat that arrives was sent early.
     session.welcome(1, CALM * 3).await;
-    let port = free_port().await;
+    let port = free_port();
     serve(&mut session, 1, port).await;
     let _client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
     assert_eq!(told(&mut session).await, 1);

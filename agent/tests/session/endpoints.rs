@@ -30,7 +30,7 @@ async fn nonsense_ends_no_session_and_an_agent_without_masters_serves_what_it_kn
     let agent = Agent::start(config.clone(), FakeRuntime::new()).await.unwrap();
     let (mut session, _) = master.greeted().await;
     session.welcome(1, CALM).await;
-    let port = free_port().await;
+    let port = free_port();
     serve(&mut session, 1, port).await;
     // Everything anew, and of two services what this agent does not understand: one that it knows, and another.
     let mut update = v1::EndpointsUpdate::from(&asleep(1, port));

@@ -8,6 +8,9 @@ mod demand;
 mod endpoints;
 mod keys;
 mod overhead;
+#[path = "../../../tests/src/ports.rs"]
+#[allow(dead_code)] // a part of it is used here
+mod ports;
 mod restart;
 mod scripted;
 mod secrets;

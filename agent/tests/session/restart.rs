@@ -183,7 +183,7 @@ impl Manager {
 #[tokio::test]
 async fn no_connection_is_refused_while_the_agent_restarts() {
     let (mut master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
-    let (port, (instance, serving)) = (free_port().await, instance().await);
+    let (port, (instance, serving)) = (free_port(), instance().await);
     save_endpoints(&mut master, folder.path(), port, instance).await;
 
     let (mut manager, done) = (Manager::start(), CancellationToken::new());

@@ -1,6 +1,10 @@
 //! Starts masters, calls them and waits for them.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+    time::Duration,
+};
 
 use skein_common::service::ServiceSpec;
 use skein_master::server::{Master, MasterConfig, MasterHandle};
@@ -18,6 +22,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 use tonic_types::{ErrorDetails, StatusExt as _};
+
+use crate::ports::Port;
 
 /// Limit for every wait, also on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -56,6 +62,12 @@ pub async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
 /// Long timeouts, so that a busy machine alone causes no election.
 fn calm() -> Timing {
     Timing { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..Timing::default() }
+}
+
+/// The settings of a master that will be started again: nobody else gets its ports meanwhile.
+pub fn restartable(name: &str, data_dir: &Path) -> MasterConfig {
+    let reserved = || SocketAddr::from((Ipv4Addr::LOCALHOST, Port::reserve().unwrap().keep()));
+    MasterConfig { api_address: reserved(), cluster_address: reserved(), ..MasterConfig::new(name, data_dir) }
 }
 
 pub struct Cluster {

@@ -32,7 +32,7 @@ use tonic_types::StatusExt as _;
 
 use crate::{
     agent::hello,
-    harness::{apply_request, eventually},
+    harness::{apply_request, eventually, restartable},
 };
 
 /// Calls with a token.
@@ -74,7 +74,7 @@ impl Secured {
 
     pub fn config(&self, number: usize) -> MasterConfig {
         let name = format!("m{number}");
-        let mut config = MasterConfig::new(&name, self.folder.path().join(&name));
+        let mut config = restartable(&name, &self.folder.path().join(&name));
         config.socket = Some(self.socket(number));
         // Scripted nodes send no heartbeats.
         config.liveness.heartbeat = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use tonic::{Code, Status, transport::Endpoint};
 
 use crate::{
     agent::{Agent, hello},
-    harness::eventually,
+    harness::{eventually, restartable},
 };
 
 fn endpoint(master: &MasterHandle) -> Endpoint {
@@ -40,7 +40,7 @@ async fn a_plain_cluster_is_secured_while_it_runs() {
     let folder = tempfile::tempdir().unwrap();
     let mut bound = Vec::new();
     for name in ["m1", "m2", "m3"] {
-        bound.push(Master::bind(MasterConfig::new(name, folder.path().join(name))).await.unwrap());
+        bound.push(Master::bind(restartable(name, &folder.path().join(name))).await.unwrap());
     }
     let initial: Vec<_> = ["m1", "m2", "m3"]
         .iter()

@@ -14,13 +14,13 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::harness::{eventually, reason};
+use crate::harness::{eventually, reason, restartable};
 
 const LAST: usize = 2;
 
 fn config(folder: &Path, number: usize) -> MasterConfig {
     let name = format!("m{number}");
-    let mut config = MasterConfig::new(&name, folder.join(&name));
+    let mut config = restartable(&name, &folder.join(&name));
     config.socket = Some(folder.join(format!("{name}.sock")));
     config.cluster_key = KeySource { file: Some(folder.join("cluster.key")), create: false, unlock: None };
     config.fatal = FatalHandler::new(|reason| panic!("{reason}"));

@@ -42,7 +42,7 @@ use tonic::{
 
 use crate::{
     agent::{Agent, client, hello, report},
-    harness::{apply_request, reason, soon, until},
+    harness::{apply_request, reason, restartable, soon, until},
 };
 
 /// What all agents share: the repository, and the tasks that they were given.
@@ -70,16 +70,14 @@ async fn start() -> (MasterHandle, TempDir) {
 
 async fn start_with(liveness: LivenessConfig) -> (MasterHandle, TempDir) {
     let folder = tempfile::tempdir().unwrap();
-    let bound = Master::bind(MasterConfig::new("m1", folder.path())).await.unwrap();
+    let config = restartable("m1", folder.path());
+    let bound = Master::bind(config.clone()).await.unwrap();
     let masters = vec![("m1".to_owned(), bound.cluster_address().to_string())];
     let master = bound.with_initial_masters(masters).start().await.unwrap();
     until("a cluster", async || master.store().snapshot().cluster_id()).await;
-    let (api_address, cluster_address) = (master.api_address(), master.cluster_address());
     master.halt().await;
     ClusterKey::generate().save(&folder.path().join("cluster.key")).unwrap();
-    let config = MasterConfig::new("m1", folder.path());
-    let config = MasterConfig { api_address, cluster_address, liveness, ..config };
-    let master = Master::start(config).await.unwrap();
+    let master = Master::start(MasterConfig { liveness, ..config }).await.unwrap();
     until("a leader", async || master.store().linearize().await.ok()).await;
     (master, folder)
 }
