@@ -160,8 +160,6 @@ pub enum StartError {
     Listen { address: SocketAddr, source: io::Error },
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("the API's descriptors cannot be served")]
-    Reflection(#[from] tonic_reflection::server::Error),
     #[error(transparent)]
     ClusterKey(#[from] ClusterKeyError),
     #[error("the cluster key cannot be used")]
@@ -181,7 +179,7 @@ impl StartError {
             Self::Listen { .. } | Self::Join(JoinError::NoAnswer { .. }) => 1,
             Self::ClusterKey(_) | Self::Tls(_) | Self::File { .. } => 74,
             Self::Join(_) => EXIT_USAGE,
-            Self::Reflection(_) | Self::Open(OpenError::Raft(_)) => 70,
+            Self::Open(OpenError::Raft(_)) => 70,
             Self::Open(OpenError::Timing(_)) => EXIT_USAGE,
             Self::Open(OpenError::Identity(error)) => match error {
                 IdentityError::Io { .. } | IdentityError::Corrupt { .. } => 74,
@@ -320,7 +318,7 @@ impl BoundMaster {
         );
         let api = Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups));
         let (health, health_service) = tonic_health::server::health_reporter();
-        let routes = api_routes(&Arc::new(api), limits, health_service)?;
+        let routes = api_routes(&Arc::new(api), limits, health_service);
         tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
         let serving = Serving {
             routes,
@@ -426,11 +424,7 @@ impl BoundMaster {
 
 /// The services of the API port, which also accept compressed requests. The size limit applies to the decompressed
 /// message.
-fn api_routes(
-    api: &Arc<Api>,
-    limits: &Limits,
-    health: HealthServer<impl Health>,
-) -> Result<Routes, StartError> {
+fn api_routes(api: &Arc<Api>, limits: &Limits, health: HealthServer<impl Health>) -> Routes {
     let bytes = limits.request_bytes;
     let mut routes = Routes::default();
     macro_rules! serve {
@@ -463,11 +457,12 @@ fn api_routes(
     let agents = AgentServiceServer::from_arc(api.clone())
         .max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES)
         .max_encoding_message_size(skein_proto::MAX_MESSAGE_BYTES);
-    Ok(routes
+    routes
         .with(agents)
         .with(health.accept_compressed(CompressionEncoding::Gzip))
-        .with(reflection().build_v1()?.accept_compressed(CompressionEncoding::Gzip))
-        .with(reflection().build_v1alpha()?.accept_compressed(CompressionEncoding::Gzip)))
+        // Each version keeps its own copy of the API's description, and most masters are never asked for one.
+        .with_lazy(|| Ok(reflection().build_v1()?.accept_compressed(CompressionEncoding::Gzip)))
+        .with_lazy(|| Ok(reflection().build_v1alpha()?.accept_compressed(CompressionEncoding::Gzip)))
 }
 
 /// The services that reflection lists: those of the API port. The cluster port's service is described, but not listed.

@@ -2,7 +2,13 @@
 //!
 //! tonic's own router is a web framework, which every build would compile and every call would go through.
 
-use std::{collections::BTreeMap, convert::Infallible, future::ready, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    error::Error,
+    future::ready,
+    sync::{Arc, LazyLock},
+};
 
 use futures_util::future::BoxFuture;
 use tonic::{
@@ -49,6 +55,20 @@ impl Routes {
         self
     }
 
+    /// Adds a server that is built for its first call. If that fails, all its calls fail.
+    pub(super) fn with_lazy<S>(mut self, build: fn() -> Result<S, Box<dyn Error + Send + Sync>>) -> Self
+    where
+        S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
+    {
+        let server = LazyLock::new(build);
+        let handler = Handler::new(move |request| match &*server {
+            Ok(server) => server.clone().call(request),
+            Err(error) => refuse(Status::internal(format!("{} cannot be served: {error}", S::NAME))),
+        });
+        self.0.insert(S::NAME, handler);
+        self
+    }
+
     pub(super) fn into_handler(self) -> Handler {
         Handler::new(move |request| {
             let name = request.uri().path().split('/').nth(1).unwrap_or_default();
@@ -57,5 +77,33 @@ impl Routes {
                 None => refuse(Status::unimplemented("this port has no such service")),
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tonic::Code;
+    use tonic_health::{pb::health_server::HealthServer, server::HealthService};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lazy_server_is_built_once_at_its_first_call_and_its_failure_is_the_answer() {
+        static BUILDS: AtomicUsize = AtomicUsize::new(0);
+        let routes = Routes::default().with_lazy::<HealthServer<HealthService>>(|| {
+            BUILDS.fetch_add(1, Ordering::Relaxed);
+            Err("no description".into())
+        });
+        let handler = routes.into_handler();
+        assert_eq!(BUILDS.load(Ordering::Relaxed), 0);
+        for _ in 0..2 {
+            let request = Request::post("/grpc.health.v1.Health/Check").body(Body::empty()).unwrap();
+            let status = Status::from_header_map(handler.answer(request).await.unwrap().headers()).unwrap();
+            assert_eq!(status.code(), Code::Internal);
+            assert_eq!(status.message(), "grpc.health.v1.Health cannot be served: no description");
+        }
+        assert_eq!(BUILDS.load(Ordering::Relaxed), 1);
     }
 }
