@@ -64,7 +64,7 @@ fn calm() -> Timing {
     Timing { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..Timing::default() }
 }
 
-/// The settings of a master that will be started again: nobody else gets its ports meanwhile.
+/// The settings of a master that will be started again: no other test gets its ports meanwhile.
 pub fn restartable(name: &str, data_dir: &Path) -> MasterConfig {
     let reserved = || SocketAddr::from((Ipv4Addr::LOCALHOST, Port::reserve().unwrap().keep()));
     MasterConfig { api_address: reserved(), cluster_address: reserved(), ..MasterConfig::new(name, data_dir) }
