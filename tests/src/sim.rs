@@ -19,6 +19,7 @@ mod masters;
 mod network;
 mod node;
 mod raft;
+mod reload;
 mod rules;
 mod user;
 

@@ -4,7 +4,6 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use serde::{Serialize, de::DeserializeOwned};
 use skein_agent_core::{Action, RuntimeError, Success};
 use skein_common::{
     InstanceId, Revision, Timestamp,
@@ -21,7 +20,7 @@ use skein_master_state::{
     state::{Change, Service},
 };
 
-use super::{STAYS, World, autoscale::is_same, rules, user::is_bad};
+use super::{STAYS, World, autoscale::is_same, reload, rules, user::is_bad};
 
 /// Silence after which a master declares a node down (`LivenessConfig::default`).
 const DOWN_AFTER: u64 = 10_000;
@@ -29,16 +28,6 @@ const DOWN_AFTER: u64 = 10_000;
 const LATE_AFTER: u64 = 6_000;
 /// Phrases in explanations which mean that no node has room, however long the instance waits.
 const NO_ROOM: [&str; 5] = ["insufficient", "port", "reserved for", "already", "local volumes"];
-
-/// Serialises a value and reads it back.
-///
-/// # Panics
-/// When it cannot be stored or loaded, which is a bug of the core.
-#[must_use]
-pub fn reread<T: Serialize + DeserializeOwned>(value: &T) -> T {
-    #[allow(clippy::expect_used)]
-    serde_json::from_slice(&serde_json::to_vec(value).expect("can be stored")).expect("can be loaded")
-}
 
 impl World {
     pub(super) fn check_commit(&mut self, before: &ClusterState, command: &Command, applied: &Applied) {
@@ -311,7 +300,7 @@ impl World {
         let mut state = ClusterState::default();
         for (index, command) in self.raft.log.iter().enumerate() {
             let revision = u64::try_from(index).unwrap_or(u64::MAX).saturating_add(1);
-            state.apply(Revision(revision), &reread(command));
+            state.apply(Revision(revision), &reload::command(command));
         }
         if state != self.raft.state {
             self.fail("the log applied again gives another state".to_owned());

@@ -25,6 +25,7 @@ use super::{
     check,
     engine::Engine,
     network::{Direction, Message, StreamId},
+    reload,
 };
 
 const HEARTBEAT: u64 = 2_000;
@@ -103,7 +104,7 @@ impl World {
         }
         node.life += 1;
         let life = node.life;
-        let core = NodeState::restore(check::reread(&node.checkpoint), now);
+        let core = NodeState::restore(reload::checkpoint(&node.checkpoint), now);
         node.agent = Some(Agent {
             core,
             sequence: 0,

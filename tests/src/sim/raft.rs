@@ -11,7 +11,7 @@ use skein_master_state::{
     Applied, ClusterState, Command, CommandKind, command::DesiredChange, state::Change,
 };
 
-use super::{Event, World, check, masters::Leader, network::StreamId};
+use super::{Event, World, check, masters::Leader, network::StreamId, reload};
 
 /// The part of the simulation that waits for the result of a proposal.
 #[derive(Debug, Clone)]
@@ -138,7 +138,7 @@ impl World {
             self.apply(proposal.command);
         }
         // Restores the state from its stored form, as a member does that receives a snapshot.
-        let loaded = check::reread(&self.raft.state);
+        let loaded = reload::state(&self.raft.state);
         if loaded != self.raft.state {
             self.fail("a snapshot differs from the state it was made of".to_owned());
         }

@@ -1,0 +1,25 @@
+//! Writes values in the form in which masters and agents store them, and reads them back.
+
+#![expect(
+    clippy::expect_used,
+    reason = "a value that cannot be stored or loaded is a bug, which ends the test"
+)]
+
+use skein_agent_core::Checkpoint;
+use skein_master_state::{ClusterState, Command};
+
+pub(super) fn state(state: &ClusterState) -> ClusterState {
+    let mut bytes = Vec::new();
+    state.write_to(&mut bytes).expect("a state is written");
+    ClusterState::read_from(&mut bytes.as_slice()).expect("a written state is read")
+}
+
+pub(super) fn command(command: &Command) -> Command {
+    let bytes = command.to_bytes().expect("a command is written");
+    Command::from_bytes(&bytes).expect("a written command is read")
+}
+
+pub(super) fn checkpoint(checkpoint: &Checkpoint) -> Checkpoint {
+    let bytes = checkpoint.to_bytes().expect("a checkpoint is written");
+    Checkpoint::from_bytes(&bytes).expect("a written checkpoint is read")
+}
