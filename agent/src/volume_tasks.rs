@@ -17,12 +17,12 @@ mod volumes;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use skein_agent_core::volume_process::{Backup, Keep, Progress, Work};
-use skein_common::NodeId;
+use skein_common::{NodeId, Timestamp};
 use skein_proto::{
     convert::{duration_to_wire, timestamp_to_wire},
     v1::{self, agent_service_client::AgentServiceClient, volume_task::Task},
 };
+use skein_volumes_protocol::{Backup, Keep, Progress, Work};
 use tokio::{
     sync::{OnceCell, mpsc, watch},
     time::{self, Instant, timeout},
@@ -247,7 +247,7 @@ async fn perform<R: ContainerRuntime>(
 fn found(backups: Vec<Backup>) -> v1::VolumeTaskResult {
     let backups = backups.into_iter().map(|backup| v1::VolumeBackup {
         id: backup.id,
-        created_at: Some(timestamp_to_wire(backup.created_at)),
+        created_at: Some(timestamp_to_wire(Timestamp::from_unix_ms(backup.created_at))),
         service: backup.replica.service,
         slot: backup.replica.slot,
         node: backup.replica.node,

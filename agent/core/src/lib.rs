@@ -26,7 +26,6 @@ pub mod proxy_protocol;
 pub mod reconcile;
 pub mod record;
 pub mod routes;
-pub mod volume_process;
 
 pub use action::{Action, Finished, Success};
 pub use assignments::{Assignments, UpdateOutcome};

@@ -5,8 +5,8 @@
 
 use std::{fs, path::Path};
 
-use skein_agent_core::volume_process::{Backup, Progress, Replica, Repository, VolumeFolder, Work};
 use skein_proto::v1::{self, back_up_volumes::Consistency};
+use skein_volumes_protocol::{Backup, Progress, Replica, Repository, VolumeFolder, Work};
 use tokio::sync::watch;
 
 use super::{

@@ -14,8 +14,8 @@ use std::{
     sync::Arc,
 };
 
-use skein_agent_core::volume_process::{Backup, Progress, Repository, VolumeFolder, Work};
 use skein_proto::v1;
+use skein_volumes_protocol::{Backup, Progress, Repository, VolumeFolder, Work};
 use tokio::sync::watch;
 
 use super::{

@@ -2,15 +2,13 @@
 //!
 //! Invariant: the process gets the password on its standard input, and nothing of the agent's environment. It is killed
 //! when its [`Output`] is dropped.
-//! Deliberately not here: what the messages mean (`skein_agent_core::volume_process`).
+//! Deliberately not here: what the messages mean (`skein_volumes_protocol`).
 
 use std::{io, path::Path, process::Stdio};
 
 use bytes::Bytes;
-use skein_agent_core::volume_process::{
-    Backup, FromProcess, Progress, Repository, S3Access, Task, ToProcess, Work,
-};
 use skein_proto::v1;
+use skein_volumes_protocol::{Backup, FromProcess, Progress, Repository, S3Access, Task, ToProcess, Work};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     process::{Child, ChildStderr, ChildStdin, ChildStdout, Command},

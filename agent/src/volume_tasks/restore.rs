@@ -13,10 +13,10 @@ use std::{
     sync::Arc,
 };
 
-use skein_agent_core::volume_process::{Progress, Repository, VolumeFolder, Work};
 use skein_common::Timestamp;
 use skein_proto::v1;
 use skein_shell::clock::now;
+use skein_volumes_protocol::{Progress, Repository, VolumeFolder, Work};
 use tokio::{io::AsyncWriteExt, sync::watch, task};
 
 use super::{

@@ -15,7 +15,7 @@ use rustic_core::{
     jiff::Timestamp,
     repofile::{Metadata, Node, NodeType},
 };
-use skein_agent_core::volume_process::{Backup, Replica, VolumeFolder};
+use skein_volumes_protocol::{Backup, Replica, VolumeFolder};
 
 use crate::{
     pipe::Incoming,

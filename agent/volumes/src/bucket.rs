@@ -15,7 +15,7 @@ use bytes::Bytes;
 use rustic_core::{ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use rusty_s3::{Bucket as Address, Credentials, S3Action as _, UrlStyle};
 use serde::Deserialize;
-use skein_agent_core::volume_process::S3Access;
+use skein_volumes_protocol::S3Access;
 use ureq::{
     Agent,
     http::{Method, Request, StatusCode},

@@ -20,7 +20,7 @@ mod volume_source;
 
 use std::{fs, process::ExitCode};
 
-use skein_agent_core::volume_process::{Backup, FromProcess, Task, Work};
+use skein_volumes_protocol::{Backup, FromProcess, Task, Work};
 
 use crate::repository::Access;
 

@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use skein_agent_core::volume_process::{FromProcess, Task, ToProcess};
+use skein_volumes_protocol::{FromProcess, Task, ToProcess};
 
 use crate::checked::Consent;
 

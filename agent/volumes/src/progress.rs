@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustic_core::{ProgressBars, ProgressType, RusticProgress};
-use skein_agent_core::volume_process::{FromProcess, Progress as Message};
+use skein_volumes_protocol::{FromProcess, Progress as Message};
 
 use crate::pipe;
 

@@ -10,7 +10,7 @@ use rustic_core::{
     ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus, ReadBackend, RepositoryBackends,
     RepositoryOptions, RusticError, RusticResult, WriteBackend,
 };
-use skein_agent_core::volume_process::{Repository as Location, S3Access};
+use skein_volumes_protocol::{Repository as Location, S3Access};
 
 use crate::{
     bucket::{Bucket, SCHEME},

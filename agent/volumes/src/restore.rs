@@ -25,7 +25,7 @@ use rustic_core::{
     IndexedFullStatus, LsOptions, RusticResult,
     repofile::{Node, NodeType, SnapshotFile},
 };
-use skein_agent_core::volume_process::{Backup, VolumeFolder};
+use skein_volumes_protocol::{Backup, VolumeFolder};
 
 use crate::{
     node,

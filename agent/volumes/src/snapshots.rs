@@ -16,8 +16,7 @@ use rustic_core::{
     jiff::{Span, Zoned},
     repofile::{SnapshotFile, SnapshotId},
 };
-use skein_agent_core::volume_process::{Backup, Keep, Replica};
-use skein_common::Timestamp;
+use skein_volumes_protocol::{Backup, Keep, Replica};
 
 use crate::repository::{Access, Repository};
 
@@ -64,7 +63,7 @@ pub(crate) fn describe_as(replica: Replica, snapshot: &SnapshotFile) -> Backup {
     let created_at = u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or_default();
     Backup {
         id: snapshot.id.to_hex().as_str().to_owned(),
-        created_at: Timestamp::from_unix_ms(created_at),
+        created_at,
         replica,
         volumes: if is_content(snapshot) { Vec::new() } else { volumes.collect() },
         size_bytes: summary.map(|summary| summary.total_bytes_processed).unwrap_or_default(),

@@ -13,7 +13,7 @@ use std::{
 };
 
 use rustic_core::{ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult};
-use skein_agent_core::volume_process::VolumeFolder;
+use skein_volumes_protocol::VolumeFolder;
 
 use crate::{node, problems::Problems, progress::Progress};
 

@@ -22,7 +22,8 @@ fn modules_do_not_import_each_other_in_a_circle() {
     assert!(crates.contains(&"master/planner"), "the crates are found: {crates:?}");
     for name in crates {
         let found = Crate::read(name, &files);
-        assert!(!found.files.is_empty(), "{name} has modules");
+        let declares_files = found.root.lines().any(|line| line.contains("mod ") && line.ends_with(';'));
+        assert_eq!(!found.files.is_empty(), declares_files, "the modules of {name} are found");
         let uses = found.uses();
         breaches.extend(cycles(&uses).into_iter().map(|cycle| format!("{name}: {cycle}")));
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use skein_agent_core::volume_process::{Keep, Repository, S3Access, Work};
+use skein_volumes_protocol::{Keep, Repository, S3Access, Work};
 
 use super::{Process, Site, contents, fill, s3_server};
 

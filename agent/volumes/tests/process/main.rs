@@ -19,7 +19,7 @@ use std::{
     thread,
 };
 
-use skein_agent_core::volume_process::{
+use skein_volumes_protocol::{
     Backup, FromProcess, Keep, Replica, Repository, Task, ToProcess, VolumeFolder, Work,
 };
 use tempfile::TempDir;

@@ -10,7 +10,6 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use skein_common::Timestamp;
 
 /// The first message to the process.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,7 +119,8 @@ pub struct Progress {
 pub struct Backup {
     /// 64 hexadecimal digits.
     pub id: String,
-    pub created_at: Timestamp,
+    /// Milliseconds since 1970-01-01T00:00:00Z.
+    pub created_at: u64,
     pub replica: Replica,
     /// Names of volumes; none if the output of a program was saved.
     pub volumes: Vec<String>,
