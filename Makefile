@@ -70,11 +70,11 @@ backtest: ## Replay time series through the autoscaler and the alerts, update do
 
 .PHONY: soak
 soak: setup build ## Kill processes at random under load for 10 minutes, then check (ARGS='--minutes 2 --seed 7')
-	@$(TARGET)/debug/soak $(ARGS)
+	@$(TARGET)/debug/harness soak $(ARGS)
 
 .PHONY: chaos
 chaos: build ## Break three masters and their network under load, then check; needs root (ARGS='kill-leader --seeds 5')
-	@$(TARGET)/debug/chaos $(ARGS)
+	@$(TARGET)/debug/harness chaos $(ARGS)
 
 .PHONY: upgrade-test
 upgrade-test: setup ## Upgrade a cluster from the last release to this build and back, under load

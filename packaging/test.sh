@@ -82,7 +82,7 @@ if [ "${1:-}" = --boot ]; then boot "$2"; fi
 
 # --- from outside ---------------------------------------------------------------------------------
 
-[ -x "${1:-}/skein" ] && [ -x "$1/balance-peer" ] || { sed -n '2,/^$/s/^# \{0,1\}//p' "$0" >&2; exit 64; }
+[ -x "${1:-}/skein" ] && [ -x "$1/harness" ] || { sed -n '2,/^$/s/^# \{0,1\}//p' "$0" >&2; exit 64; }
 binaries="$1"
 work="$(mktemp -d)"
 stack="packages-$$" link="skein-$$"
@@ -221,8 +221,8 @@ until_ok "the service has a virtual address" on sh -c 'ip address show lo | grep
 until_ok "the service answers" on curl --silent --fail http://127.0.0.1/
 
 # They end when their standard input does.
-cp "$binaries/balance-peer" "$work/packages/"
-exec {clients}> >(on /mnt/balance-peer clients --address 127.0.0.1:80 --per-second 1000 >"$work/requests" 2>&1 || exit 1)
+cp "$binaries/harness" "$work/packages/"
+exec {clients}> >(on /mnt/harness balance-peer clients --address 127.0.0.1:80 --per-second 1000 >"$work/requests" 2>&1 || exit 1)
 requests=$!
 
 step "upgrade"

@@ -29,8 +29,8 @@ fi
 # A leader holds a connection for every agent.
 ulimit -n "$(ulimit -Hn)"
 
-packages=(-p skein-master -p skein-agent -p skein-cli -p skein-tests)
-programs=(--bin={skein-master,skein-agent,skein,bench,balance-peer,hollow})
+packages=(-p skein-master -p skein-agent -p skein-cli -p skein-tests -p skein-hollow)
+programs=(--bin={skein-master,skein-agent,skein,harness,hollow})
 "${CARGO:-cargo}" build --quiet ${CI:+--locked} --release "${packages[@]}" "${programs[@]}"
 
 case " $* " in
@@ -46,4 +46,4 @@ case " $* " in
     *) tests/setup.sh rivals ;;
 esac
 
-PATH="$target/tools/usr/bin:$PATH" exec "$target/release/bench" "$@"
+PATH="$target/tools/usr/bin:$PATH" exec "$target/release/harness" bench "$@"

@@ -28,4 +28,4 @@ if [ -z "$earlier" ]; then
     )
     earlier="$target/upgrade/target/debug"
 fi
-exec "$target/debug/upgrade" "$earlier"
+exec "$target/debug/harness" upgrade "$earlier"

@@ -11,7 +11,6 @@ pub mod continuity;
 pub mod death;
 pub mod deployment;
 pub mod docker;
-pub mod hollow;
 pub mod hosted;
 pub mod http;
 pub mod machines;

@@ -70,10 +70,16 @@ async fn set(carrier: Carrier, mode: Mode, folder: &Path) -> Result<Option<Setti
     Ok(Some(Setting { _backends: backends, carrier, port }))
 }
 
+/// Creates a process that runs `harness balance-peer` with these arguments.
+fn peer(name: &str, mut arguments: Vec<String>, folder: &Path) -> Result<Process> {
+    arguments.insert(0, "balance-peer".to_owned());
+    Process::new(name, "harness", arguments, folder)
+}
+
 fn backend(port: &Port, more: &[String], folder: &Path) -> Result<Process> {
     let mut arguments = vec!["backend".to_owned(), format!("--listen={}", port.number())];
     arguments.extend_from_slice(more);
-    let mut process = Process::new(&format!("backend-{}", port.number()), "balance-peer", arguments, folder)?;
+    let mut process = peer(&format!("backend-{}", port.number()), arguments, folder)?;
     process.start()?;
     Ok(process)
 }
@@ -230,7 +236,7 @@ async fn among_uneven(plan: &Plan, algorithm: &str, folder: &Path) -> Result<Loa
         format!("--request-timeout={UNEVEN_TIMEOUT_MS}"),
         format!("--endpoints={}", ports.join(",")),
     ];
-    let mut proxy = Process::new(&format!("uneven-{algorithm}"), "balance-peer", arguments, folder)?;
+    let mut proxy = peer(&format!("uneven-{algorithm}"), arguments, folder)?;
     proxy.start()?;
     listening(&port).await?;
     load::own(port.number(), CLIENTS, EJECTED_WITHIN).await?;

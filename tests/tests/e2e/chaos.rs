@@ -13,9 +13,11 @@ fn masters_lose_no_write_when_the_leader_dies_or_is_cut_off() -> Result<()> {
         println!("not root: the masters cannot have a network of their own");
         return Ok(());
     }
-    let mut chaos = Command::new(binary("chaos")?);
-    let run =
-        chaos.args(["kill-leader", "isolate-leader", "--seeds", "1"]).output().context("start chaos")?;
+    let mut chaos = Command::new(binary("harness")?);
+    let run = chaos
+        .args(["chaos", "kill-leader", "isolate-leader", "--seeds", "1"])
+        .output()
+        .context("start chaos")?;
     let said = [run.stdout, run.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
     println!("{said}");
     ensure!(run.status.success(), "{}", said.trim_end());

@@ -65,7 +65,7 @@ impl Carrier {
                     format!("--mode={}", mode.name()),
                     format!("--endpoints={}", endpoints.join(",")),
                 ];
-                Process::new(&name, "balance-peer", arguments, folder)?
+                super::peer(&name, arguments, folder)?
             }
             Self::Haproxy => {
                 let Some(program) = found("haproxy") else { return Ok(None) };

@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, Result};
+use skein_hollow::{AppliedEndpoints, Flock};
 use tokio::{
     sync::mpsc,
     time::{self, Instant},
@@ -16,7 +17,6 @@ use crate::{
         figure::{Figure, Table, Target, Unit},
     },
     deployment::{Deployment, Flags},
-    hollow::{self, AppliedEndpoints, Flock},
     spec,
 };
 
@@ -38,7 +38,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
         memory_bytes: 256 << 30,
         applied: Some(applied),
     };
-    let agents = tokio::spawn(hollow::run(flock));
+    let agents = tokio::spawn(skein_hollow::run(flock));
     skein.client.apply(spec::service("web").port(8080).replicas(REPLICAS)).await?;
     let mut known = BTreeMap::new();
     agree(&mut heard, &mut known, REPLICAS as usize).await.context("all agents know all endpoints")?;

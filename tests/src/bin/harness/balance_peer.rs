@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::{Parser, ValueEnum};
+use clap::{Subcommand, ValueEnum};
 use http_body_util::Full;
 use hyper::{
     Request, Response, StatusCode,
@@ -36,9 +36,8 @@ use tokio_util::sync::CancellationToken;
 /// Connections on which half of the requests are sent one after the other.
 const PERSISTENT: u32 = 20;
 
-#[derive(Debug, Parser)]
-#[command(about = "The balancer alone, a backend for it, or its clients")]
-enum Arguments {
+#[derive(Debug, Subcommand)]
+pub enum Arguments {
     /// Shares what comes to the port out among the endpoints.
     Proxy {
         #[arg(long)]
@@ -78,20 +77,20 @@ enum Arguments {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Mode {
+pub enum Mode {
     Http,
     Tcp,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Choice {
+pub enum Choice {
     RoundRobin,
     LeastRequests,
     Adaptive,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Behaviour {
+pub enum Behaviour {
     Answers,
     Hangs,
     Fails,
@@ -108,12 +107,12 @@ macro_rules! shown_as_values {
 }
 shown_as_values!(Mode, Choice, Behaviour);
 
-fn main() -> ExitCode {
+pub fn run(arguments: Arguments) -> ExitCode {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    task::LocalSet::new().block_on(&runtime, run(Arguments::parse()))
+    task::LocalSet::new().block_on(&runtime, serve(arguments))
 }
 
-async fn run(arguments: Arguments) -> ExitCode {
+async fn serve(arguments: Arguments) -> ExitCode {
     match arguments {
         Arguments::Proxy { listen, mode, algorithm, threads, request_timeout, endpoints } => {
             let mut policy = BalancePolicy {

@@ -17,9 +17,10 @@ use skein_common::{
 use tokio::{
     sync::{Semaphore, mpsc},
     task::JoinSet,
-    time::{self, Instant},
+    time,
 };
 
+pub use self::session::AppliedEndpoints;
 use self::session::HollowAgent;
 
 /// Maximum number of connections that are opened at the same time. Real agents never connect by the thousand in one
@@ -38,16 +39,6 @@ pub struct Flock {
     pub memory_bytes: u64,
     /// Receives a message whenever an agent has applied endpoints. Without it, the nodes have no balancer.
     pub applied: Option<mpsc::UnboundedSender<AppliedEndpoints>>,
-}
-
-/// Reports that an agent has applied a set of endpoints.
-#[derive(Debug, Clone, Copy)]
-pub struct AppliedEndpoints {
-    /// Number of the agent.
-    pub agent: usize,
-    /// Number of endpoints of all services.
-    pub endpoints: usize,
-    pub at: Instant,
 }
 
 /// Runs the agents forever.

@@ -5,20 +5,18 @@
 
 use std::{path::PathBuf, process::ExitCode};
 
-use clap::Parser;
+use clap::Args;
 use skein_tests::upgrade;
 
-#[derive(Debug, Parser)]
-#[command(about = "Upgrade masters and agents one after the other while clients write and send requests")]
-struct Arguments {
+#[derive(Debug, Args)]
+pub struct Arguments {
     /// Folder with skein-master and skein-agent of the earlier version.
     earlier: PathBuf,
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let Arguments { earlier } = Arguments::parse();
-    match Box::pin(upgrade::run(&earlier)).await {
+pub async fn run(arguments: &Arguments) -> ExitCode {
+    match Box::pin(upgrade::run(&arguments.earlier)).await {
         Ok(report) => {
             println!("{report}");
             if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

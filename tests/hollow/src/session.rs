@@ -29,13 +29,23 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, transport::Endpoint};
 
-use super::{AppliedEndpoints, engine::HollowEngine};
+use crate::engine::HollowEngine;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of messages that wait to be sent.
 const QUEUE: usize = 16;
 /// Number of heartbeats that may remain unanswered.
 const MISSED: u32 = 3;
+
+/// Reports that an agent has applied a set of endpoints.
+#[derive(Debug, Clone, Copy)]
+pub struct AppliedEndpoints {
+    /// Number of the agent.
+    pub agent: usize,
+    /// Number of endpoints of all services.
+    pub endpoints: usize,
+    pub at: Instant,
+}
 
 #[derive(Debug)]
 pub(super) struct HollowAgent {

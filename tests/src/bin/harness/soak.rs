@@ -6,12 +6,11 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use clap::Parser;
+use clap::Args;
 use skein_tests::soak::{self, Plan};
 
-#[derive(Debug, Parser)]
-#[command(about = "Kill everything at random under a running scale loop, then check the damage")]
-struct Arguments {
+#[derive(Debug, Args)]
+pub struct Arguments {
     /// How long faults happen.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
@@ -25,8 +24,7 @@ struct Arguments {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub async fn run(arguments: &Arguments) -> ExitCode {
     let Ok(time) = Duration::try_from_secs_f64(arguments.minutes * 60.0) else {
         eprintln!("soak: --minutes {}: a positive number, please", arguments.minutes);
         return ExitCode::from(64);

@@ -10,12 +10,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use clap::{Parser, ValueEnum as _};
+use clap::{Args, ValueEnum as _};
 use skein_tests::chaos::{self, Case, network};
 
-#[derive(Debug, Parser)]
-#[command(about = "Break masters and their network while clients write, read and watch")]
-struct Arguments {
+#[derive(Debug, Args)]
+pub struct Arguments {
     /// Which faults; all of them when none is named.
     cases: Vec<Case>,
     /// Repetitions of each fault, with other times and victims.
@@ -29,9 +28,8 @@ struct Arguments {
     inside: bool,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let ended = if arguments.inside { break_everything(&arguments) } else { start_inside() };
+pub fn run(arguments: &Arguments) -> ExitCode {
+    let ended = if arguments.inside { break_everything(arguments) } else { start_inside() };
     match ended {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,

@@ -5,12 +5,11 @@
 
 use std::process::ExitCode;
 
-use clap::{Parser, ValueEnum as _};
+use clap::{Args, ValueEnum as _};
 use skein_tests::bench::{Bench, Plan};
 
-#[derive(Debug, Parser)]
-#[command(about = "Measure Skein: each figure is the median of its rounds (least…greatest)")]
-struct Arguments {
+#[derive(Debug, Args)]
+pub struct Arguments {
     /// Which tables; all of them when none is named.
     benches: Vec<Bench>,
     /// One short round of everything.
@@ -28,8 +27,7 @@ struct Arguments {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub async fn run(arguments: &Arguments) -> ExitCode {
     let mut plan = if arguments.quick { Plan::QUICK } else { Plan::FULL };
     plan.rounds = arguments.rounds.unwrap_or(plan.rounds).max(1);
     plan.kills = arguments.kills.unwrap_or(plan.kills).max(1);

@@ -3,7 +3,7 @@
 //! Runs until it is killed. Names and ids are derived from numbers, so the same numbers always give the same nodes.
 
 use clap::Parser;
-use skein_tests::hollow::{self, Flock};
+use skein_hollow::Flock;
 
 #[derive(Debug, Parser)]
 #[command(about = "Load masters with agents whose container engines only pretend")]
@@ -29,5 +29,5 @@ struct Arguments {
 async fn main() {
     let Arguments { masters, agents, first, cpu_millis, memory_bytes } = Arguments::parse();
     let applied = None;
-    hollow::run(Flock { masters, agents, first, cpu_millis, memory_bytes, applied }).await;
+    skein_hollow::run(Flock { masters, agents, first, cpu_millis, memory_bytes, applied }).await;
 }
