@@ -161,9 +161,9 @@ impl Agent {
     ///
     /// # Errors
     /// [`StartAgentError`] if the folder cannot be used.
-    pub async fn start<R: ContainerRuntime>(
+    pub async fn start(
         config: AgentConfig,
-        runtime: R,
+        runtime: impl ContainerRuntime,
     ) -> Result<AgentHandle, StartAgentError> {
         Self::start_with(config, runtime, SocketStore::default()).await
     }
@@ -172,9 +172,9 @@ impl Agent {
     ///
     /// # Errors
     /// [`StartAgentError`] if the folder cannot be used.
-    pub async fn start_with<R: ContainerRuntime>(
+    pub async fn start_with(
         config: AgentConfig,
-        runtime: R,
+        runtime: impl ContainerRuntime,
         sockets: SocketStore,
     ) -> Result<AgentHandle, StartAgentError> {
         let bits = rand::rng().random();
@@ -249,8 +249,8 @@ fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsFolder) -> SavedEndpoin
 }
 
 /// Returns whether the container engine answers, and follows changes.
-fn follow_engine<R: ContainerRuntime>(
-    runtime: Arc<R>,
+fn follow_engine(
+    runtime: Arc<dyn ContainerRuntime>,
     tracker: &TaskTracker,
     stop: &CancellationToken,
     span: &tracing::Span,
@@ -271,9 +271,9 @@ fn close_unserved(sockets: &SocketStore, has_balancer: bool, has_names: bool) {
     }
 }
 
-fn wire<R: ContainerRuntime>(
+fn wire(
     config: AgentConfig,
-    runtime: Arc<R>,
+    runtime: Arc<dyn ContainerRuntime>,
     identity: Identity,
     Kept { checkpoint, memory, pulled, credentials }: Kept,
     (log, sockets, stop, tracker): (Option<AccessLog>, SocketStore, CancellationToken, TaskTracker),
@@ -351,13 +351,13 @@ fn wire<R: ContainerRuntime>(
 }
 
 /// Returns what serves the requests of masters for logs, commands and tasks with volumes.
-fn on_request<R: ContainerRuntime>(
+fn on_request(
     config: &AgentConfig,
-    runtime: &Arc<R>,
+    runtime: &Arc<dyn ContainerRuntime>,
     worker: &WorkerHandle,
     id: NodeId,
     (tracker, stop): (&TaskTracker, &CancellationToken),
-) -> (LogPusher<R>, ExecServer<R>, VolumeTaskServer<R>) {
+) -> (LogPusher, ExecServer, VolumeTaskServer) {
     let (name, program) = (config.name.clone(), config.volumes_program.clone());
     let settings = NodeSettings { id, name, program, data_dir: config.data_dir.clone() };
     let (tracker, stop) = (|| tracker.clone(), || stop.clone());

@@ -21,7 +21,7 @@ const ASK_EVERY: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Keeps `answers` up to date, forever.
-pub(crate) async fn follow<R: ContainerRuntime>(runtime: Arc<R>, answers: watch::Sender<bool>) {
+pub(crate) async fn follow(runtime: Arc<dyn ContainerRuntime>, answers: watch::Sender<bool>) {
     let mut last = Instant::now();
     loop {
         let left = Some(SILENT_AFTER.saturating_sub(last.elapsed())).filter(|left| !left.is_zero());

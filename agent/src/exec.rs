@@ -41,8 +41,8 @@ const SAID_WITHIN: Duration = Duration::from_secs(10);
 const END_OF_TEXT: &[u8] = &[4];
 
 /// Serves commands.
-pub(crate) struct ExecServer<R> {
-    runtime: Arc<R>,
+pub(crate) struct ExecServer {
+    runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     streams: LeaderStreams,
 }
@@ -53,9 +53,9 @@ type Orders = Streaming<v1::ServeExecResponse>;
 /// The stream ended before the command, so the result cannot be delivered.
 struct GivenUp;
 
-impl<R: ContainerRuntime> ExecServer<R> {
+impl ExecServer {
     pub(crate) fn new(
-        runtime: Arc<R>,
+        runtime: Arc<dyn ContainerRuntime>,
         worker: WorkerHandle,
         tracker: TaskTracker,
         stop: CancellationToken,
@@ -72,8 +72,8 @@ impl<R: ContainerRuntime> ExecServer<R> {
     }
 }
 
-async fn serve<R: ContainerRuntime>(
-    runtime: &R,
+async fn serve(
+    runtime: &dyn ContainerRuntime,
     worker: &WorkerHandle,
     mut client: AgentServiceClient<Channel>,
     start: v1::StartExec,
@@ -112,8 +112,8 @@ const fn said(message: Said) -> v1::ServeExecRequest {
 }
 
 /// Returns the command's exit code, or why there is none.
-async fn run<R: ContainerRuntime>(
-    runtime: &R,
+async fn run(
+    runtime: &dyn ContainerRuntime,
     worker: &WorkerHandle,
     instance: &str,
     messages: &Messages,
@@ -162,8 +162,8 @@ async fn run<R: ContainerRuntime>(
 }
 
 /// Connects the caller to something else than a command. Returns the exit code when the container's side has ended.
-async fn connect<R: ContainerRuntime>(
-    runtime: &R,
+async fn connect(
+    runtime: &dyn ContainerRuntime,
     container: &str,
     to: ConnectTo,
     messages: &Messages,
@@ -223,7 +223,7 @@ enum Terminal<'a> {
 }
 
 /// A terminal of another size is no reason to end.
-async fn resize<R: ContainerRuntime>(runtime: &R, terminal: Terminal<'_>, size: TerminalSize) {
+async fn resize(runtime: &dyn ContainerRuntime, terminal: Terminal<'_>, size: TerminalSize) {
     let resized = match terminal {
         Terminal::None => Ok(()),
         Terminal::OfCommand(exec) => runtime.resize_exec(exec, size).await,
@@ -251,8 +251,8 @@ async fn write(
 }
 
 /// Passes the caller's input on, until the caller disconnects.
-async fn read<R: ContainerRuntime>(
-    runtime: &R,
+async fn read(
+    runtime: &dyn ContainerRuntime,
     terminal: Terminal<'_>,
     (mut input, tty): (Option<Box<dyn AsyncWrite + Send + Unpin>>, bool),
     orders: &mut Orders,

@@ -39,8 +39,9 @@ const LOOK_LIMIT: Duration = Duration::from_secs(60);
 const PULL_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 /// Cheap to clone. There is one per cluster membership, because it contains the owner.
-pub(crate) struct Executor<R> {
-    runtime: Arc<R>,
+#[derive(Clone)]
+pub(crate) struct Executor {
+    runtime: Arc<dyn ContainerRuntime>,
     owner: Owner,
     files: Files,
     pulled: Pulls,
@@ -62,20 +63,8 @@ pub(crate) struct Done {
     pub(crate) finished: Finished,
 }
 
-impl<R> Clone for Executor<R> {
-    fn clone(&self) -> Self {
-        Self {
-            runtime: Arc::clone(&self.runtime),
-            owner: self.owner,
-            files: self.files.clone(),
-            pulled: self.pulled.clone(),
-            shared: Arc::clone(&self.shared),
-        }
-    }
-}
-
-impl<R: ContainerRuntime> Executor<R> {
-    pub(crate) fn new(runtime: Arc<R>, owner: Owner, files: Files, pulled: Pulls) -> Self {
+impl Executor {
+    pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>, owner: Owner, files: Files, pulled: Pulls) -> Self {
         let shared = Shared {
             sequence: AtomicU64::new(1),
             heavy: Semaphore::new(HEAVY_AT_ONCE),

@@ -48,9 +48,9 @@ impl Pulls {
     }
 
     /// Pulls an image, and records it if it was not on the node before.
-    pub(crate) async fn pull<R: ContainerRuntime>(
+    pub(crate) async fn pull(
         &self,
-        runtime: &R,
+        runtime: &dyn ContainerRuntime,
         name: &str,
         login: Option<&RegistryLogin>,
     ) -> Result<(), RuntimeError> {
@@ -73,8 +73,8 @@ impl Pulls {
 }
 
 /// The task that removes images; spawn [`ImageCleaner::run`].
-pub(crate) struct ImageCleaner<R> {
-    runtime: Arc<R>,
+pub(crate) struct ImageCleaner {
+    runtime: Arc<dyn ContainerRuntime>,
     pulls: Pulls,
     /// Where pulled images are recorded.
     folder: PathBuf,
@@ -86,9 +86,9 @@ pub(crate) struct ImageCleaner<R> {
     written: PulledImages,
 }
 
-impl<R: ContainerRuntime> ImageCleaner<R> {
+impl ImageCleaner {
     pub(crate) fn new(
-        runtime: Arc<R>,
+        runtime: Arc<dyn ContainerRuntime>,
         pulls: Pulls,
         folder: PathBuf,
         limit: u8,
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::runtime::fake::FakeRuntime;
 
-    fn cleaner(runtime: &FakeRuntime, folder: &Path, limit: u8) -> ImageCleaner<FakeRuntime> {
+    fn cleaner(runtime: &FakeRuntime, folder: &Path, limit: u8) -> ImageCleaner {
         let running = watch::channel(Arc::from([])).1;
         let pulls = Pulls::open(Some(folder));
         ImageCleaner::new(Arc::new(runtime.clone()), pulls, folder.to_owned(), limit, running)

@@ -36,22 +36,22 @@ const LINES: usize = 128;
 const QUEUE: usize = 2;
 
 /// Serves requests for output.
-pub(crate) struct LogPusher<R> {
-    runtime: Arc<R>,
+pub(crate) struct LogPusher {
+    runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     streams: LeaderStreams,
 }
 
 /// One stream.
-struct Push<R> {
-    runtime: Arc<R>,
+struct Push {
+    runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     messages: mpsc::Sender<v1::PushLogsRequest>,
 }
 
-impl<R: ContainerRuntime> LogPusher<R> {
+impl LogPusher {
     pub(crate) fn new(
-        runtime: Arc<R>,
+        runtime: Arc<dyn ContainerRuntime>,
         worker: WorkerHandle,
         tracker: TaskTracker,
         stop: CancellationToken,
@@ -69,7 +69,7 @@ impl<R: ContainerRuntime> LogPusher<R> {
     }
 }
 
-impl<R: ContainerRuntime> Push<R> {
+impl Push {
     /// Runs until the master ends the call.
     async fn serve(
         self,

@@ -37,21 +37,21 @@ pub struct NamesConfig {
 }
 
 /// The name server of this node; spawn [`NameServer::run`].
-pub(crate) struct NameServer<R> {
+pub(crate) struct NameServer {
     config: NamesConfig,
     names: ServiceNames,
     containers: ContainerAddresses,
-    runtime: Arc<R>,
+    runtime: Arc<dyn ContainerRuntime>,
     /// Questions that arrive while the agent restarts wait in them.
     sockets: SocketStore,
 }
 
-impl<R: ContainerRuntime> NameServer<R> {
+impl NameServer {
     pub(crate) fn new(
         config: NamesConfig,
         names: ServiceNames,
         containers: ContainerAddresses,
-        runtime: Arc<R>,
+        runtime: Arc<dyn ContainerRuntime>,
         sockets: SocketStore,
     ) -> Self {
         Self { config, names, containers, runtime, sockets }

@@ -38,8 +38,9 @@ const LONGEST_CAUSE: usize = 256;
 type Hanging = BTreeMap<(InstanceId, ProbeKind), (String, String)>;
 
 /// Cheap to clone.
-pub(crate) struct Prober<R> {
-    runtime: Arc<R>,
+#[derive(Clone)]
+pub(crate) struct Prober {
+    runtime: Arc<dyn ContainerRuntime>,
     shared: Arc<Shared>,
 }
 
@@ -50,14 +51,8 @@ struct Shared {
     hanging: Mutex<Hanging>,
 }
 
-impl<R> Clone for Prober<R> {
-    fn clone(&self) -> Self {
-        Self { runtime: Arc::clone(&self.runtime), shared: Arc::clone(&self.shared) }
-    }
-}
-
-impl<R: ContainerRuntime> Prober<R> {
-    pub(crate) fn new(runtime: Arc<R>) -> Self {
+impl Prober {
+    pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>) -> Self {
         let shared = Shared {
             connections: Semaphore::new(CONNECTIONS_AT_ONCE),
             programs: Semaphore::new(PROGRAMS_AT_ONCE),

@@ -10,12 +10,12 @@ pub mod fake;
 mod volumes;
 
 use std::{
-    future::Future,
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
     time::Duration,
 };
 
+use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 pub use skein_agent_core::{
     container::{ContainerStatus, Health, RuntimeError},
@@ -304,126 +304,98 @@ pub enum Resolver {
 }
 
 /// A container engine. Implementations bound every call in time.
+///
+/// The agent uses it as a trait object. As a type parameter, it would compile the whole agent again in every program and
+/// test that starts one.
+#[async_trait]
 pub trait ContainerRuntime: VolumeRuntime {
     /// Sets the name server for containers that are created from now on.
     fn resolve_with(&self, _resolver: Resolver) {}
 
     /// Returns name and version for people, e.g. `docker 20.10.24`.
-    fn version(&self) -> impl Future<Output = Result<String, RuntimeError>> + Send;
+    async fn version(&self) -> Result<String, RuntimeError>;
 
     /// Returns every owner that has containers on this engine, each once.
-    fn owners(&self) -> impl Future<Output = Result<Vec<Owner>, RuntimeError>> + Send;
+    async fn owners(&self) -> Result<Vec<Owner>, RuntimeError>;
 
     /// Returns all containers of `owner`, or only those of one instance.
-    fn list(
-        &self,
-        owner: Owner,
-        only: Option<InstanceId>,
-    ) -> impl Future<Output = Result<Vec<ContainerView>, RuntimeError>> + Send;
+    async fn list(&self, owner: Owner, only: Option<InstanceId>) -> Result<Vec<ContainerView>, RuntimeError>;
 
     /// Returns one container by its engine's id or its name; `None` = it is gone or not `owner`'s. Used for events and
     /// after a start, because it is much cheaper than `list`.
-    fn inspect(
-        &self,
-        owner: Owner,
-        id: &str,
-    ) -> impl Future<Output = Result<Option<ContainerView>, RuntimeError>> + Send;
+    async fn inspect(&self, owner: Owner, id: &str) -> Result<Option<ContainerView>, RuntimeError>;
 
     /// Returns the events of `owner`'s containers, without end. The first one is `Reconnected`.
     fn events(&self, owner: Owner) -> BoxStream<'static, RuntimeEvent>;
 
     /// Whether the image is on the node.
-    fn has_image(&self, image: &str) -> impl Future<Output = Result<bool, RuntimeError>> + Send;
+    async fn has_image(&self, image: &str) -> Result<bool, RuntimeError>;
 
-    fn pull(&self, image: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn pull(&self, image: &str) -> Result<(), RuntimeError>;
 
     /// Like [`ContainerRuntime::pull`], with this login instead of one that the node has.
-    fn pull_as(
-        &self,
-        image: &str,
-        _login: &RegistryLogin,
-    ) -> impl Future<Output = Result<(), RuntimeError>> + Send {
-        self.pull(image)
+    async fn pull_as(&self, image: &str, _login: &RegistryLogin) -> Result<(), RuntimeError> {
+        self.pull(image).await
     }
 
     /// Returns the engine's id of the image with this name or id; `None` = it is not on the node.
-    fn image_id(&self, image: &str) -> impl Future<Output = Result<Option<String>, RuntimeError>> + Send;
+    async fn image_id(&self, image: &str) -> Result<Option<String>, RuntimeError>;
 
     /// Returns every image on the node, including those that the agent did not pull.
-    fn images(&self) -> impl Future<Output = Result<ImageStore, RuntimeError>> + Send;
+    async fn images(&self) -> Result<ImageStore, RuntimeError>;
 
     /// Removes a name from an image, and the image with its last name. An image that a container uses is refused.
-    fn delete_image(&self, image: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn delete_image(&self, image: &str) -> Result<(), RuntimeError>;
 
     /// Creates the container under its deterministic name. If one of our containers has that name, it is returned. If a
     /// foreign one has it, the error is `Rejected`; if the image is missing, it is `Image`.
-    fn create(
-        &self,
-        owner: Owner,
-        config: &ContainerConfig,
-    ) -> impl Future<Output = Result<String, RuntimeError>> + Send;
+    async fn create(&self, owner: Owner, config: &ContainerConfig) -> Result<String, RuntimeError>;
 
     /// Starts a container. Starting one that runs is no error.
-    fn start(&self, id: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn start(&self, id: &str) -> Result<(), RuntimeError>;
 
     /// Sends the stop signal, then SIGKILL after `grace`. Stopping a stopped or missing container is no error.
-    fn stop(&self, id: &str, grace: Duration) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError>;
 
     /// Removes a container with its anonymous volumes, and kills it if it runs. A missing container is no error.
-    fn remove(&self, id: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn remove(&self, id: &str) -> Result<(), RuntimeError>;
 
     /// Returns the counters of a running container.
-    fn sample(&self, id: &str) -> impl Future<Output = Result<ContainerSample, RuntimeError>> + Send;
+    async fn sample(&self, id: &str) -> Result<ContainerSample, RuntimeError>;
 
     /// Prepares to run a program in a running container. Returns the engine's id of the program.
-    fn prepare_exec(
-        &self,
-        id: &str,
-        words: &[String],
-    ) -> impl Future<Output = Result<String, RuntimeError>> + Send;
+    async fn prepare_exec(&self, id: &str, words: &[String]) -> Result<String, RuntimeError>;
 
     /// Runs the program to its end. If the caller stops waiting, the program keeps running, because an engine ends
     /// none.
-    fn run_exec(&self, exec: &str) -> impl Future<Output = Result<ExecEnd, RuntimeError>> + Send;
+    async fn run_exec(&self, exec: &str) -> Result<ExecEnd, RuntimeError>;
 
     /// Whether the program still runs.
-    fn exec_runs(&self, exec: &str) -> impl Future<Output = Result<bool, RuntimeError>> + Send;
+    async fn exec_runs(&self, exec: &str) -> Result<bool, RuntimeError>;
 
     /// What it wrote; ends with the container unless it had ended before.
     fn logs(&self, id: &str, query: LogQuery) -> BoxStream<'static, Result<LogLine, RuntimeError>>;
 
     /// Runs a command in a running container.
-    fn exec(
-        &self,
-        id: &str,
-        command: &ExecCommand,
-    ) -> impl Future<Output = Result<Exec, RuntimeError>> + Send;
+    async fn exec(&self, id: &str, command: &ExecCommand) -> Result<Exec, RuntimeError>;
 
     /// Connects to a port, to files or to the main process of a running container.
-    fn connect(
-        &self,
-        id: &str,
-        to: &StreamTarget,
-    ) -> impl Future<Output = Result<ContainerStream, RuntimeError>> + Send;
+    async fn connect(&self, id: &str, to: &StreamTarget) -> Result<ContainerStream, RuntimeError>;
 
     /// Changes the size of the main process's terminal.
-    fn resize(&self, id: &str, size: TerminalSize) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn resize(&self, id: &str, size: TerminalSize) -> Result<(), RuntimeError>;
 
     /// Returns the exit code of a main process that is ending, or 0 if it goes on.
-    fn exit_code(&self, id: &str) -> impl Future<Output = Result<i32, RuntimeError>> + Send;
+    async fn exit_code(&self, id: &str) -> Result<i32, RuntimeError>;
 
     /// Changes the size of a command's terminal.
-    fn resize_exec(
-        &self,
-        exec: &str,
-        size: TerminalSize,
-    ) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn resize_exec(&self, exec: &str, size: TerminalSize) -> Result<(), RuntimeError>;
 
     /// Returns the exit code of a command whose output has ended.
-    fn exec_exit(&self, exec: &str) -> impl Future<Output = Result<i32, RuntimeError>> + Send;
+    async fn exec_exit(&self, exec: &str) -> Result<i32, RuntimeError>;
 
     /// Ends a command, as far as the engine and the agent's permissions allow. A command that has ended is no error.
-    fn end_exec(&self, exec: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn end_exec(&self, exec: &str) -> Result<(), RuntimeError>;
 }
 
 /// `skein-<service>-<slot>-<instance>-<attempt>`: the same step always gives the same name.

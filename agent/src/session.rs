@@ -46,10 +46,10 @@ pub(crate) struct SessionConfig {
     pub(crate) description: NodeDescription,
 }
 
-pub(crate) struct Session<R> {
+pub(crate) struct Session {
     config: SessionConfig,
-    runtime: Arc<R>,
-    parts: Parts<R>,
+    runtime: Arc<dyn ContainerRuntime>,
+    parts: Parts,
     dialer: Dialer,
     credentials: Credentials,
     connection: watch::Sender<Connection>,
@@ -59,11 +59,11 @@ pub(crate) struct Session<R> {
     condition: String,
 }
 
-impl<R: ContainerRuntime> Session<R> {
+impl Session {
     pub(crate) fn new(
         config: SessionConfig,
-        runtime: Arc<R>,
-        parts: Parts<R>,
+        runtime: Arc<dyn ContainerRuntime>,
+        parts: Parts,
         credentials: Credentials,
         connection: watch::Sender<Connection>,
     ) -> Self {

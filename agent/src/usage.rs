@@ -95,9 +95,8 @@ enum Host {
 type HostReading = (HostUsage, HostCounters);
 
 /// The task that measures; spawn [`UsageSampler::run`].
-#[derive(Debug)]
-pub struct UsageSampler<R> {
-    runtime: Arc<R>,
+pub struct UsageSampler {
+    runtime: Arc<dyn ContainerRuntime>,
     running: watch::Receiver<Arc<[RunningContainer]>>,
     monitoring: watch::Receiver<Arc<Monitoring>>,
     rounds: Rounds,
@@ -109,12 +108,12 @@ pub struct UsageSampler<R> {
     usage: BTreeMap<InstanceId, InstanceUsage>,
 }
 
-impl<R: ContainerRuntime> UsageSampler<R> {
+impl UsageSampler {
     /// Samples the containers in `running`, as often as `monitoring` says. The second value always shows the last
     /// report.
     #[must_use]
     pub fn new(
-        runtime: Arc<R>,
+        runtime: Arc<dyn ContainerRuntime>,
         running: watch::Receiver<Arc<[RunningContainer]>>,
         monitoring: watch::Receiver<Arc<Monitoring>>,
         host: HostSampler,

@@ -48,8 +48,8 @@ const SAID_WITHIN: Duration = Duration::from_secs(10);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// Serves tasks.
-pub(crate) struct VolumeTaskServer<R> {
-    node: Arc<Node<R>>,
+pub(crate) struct VolumeTaskServer {
+    node: Arc<Node>,
     streams: LeaderStreams,
 }
 
@@ -79,8 +79,8 @@ impl From<String> for TaskFailure {
 }
 
 /// What tasks work with.
-struct Node<R> {
-    runtime: Arc<R>,
+struct Node {
+    runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     id: NodeId,
     name: String,
@@ -91,9 +91,9 @@ struct Node<R> {
     tracker: TaskTracker,
 }
 
-impl<R: ContainerRuntime> VolumeTaskServer<R> {
+impl VolumeTaskServer {
     pub(crate) fn new(
-        runtime: Arc<R>,
+        runtime: Arc<dyn ContainerRuntime>,
         worker: WorkerHandle,
         settings: NodeSettings,
         tracker: TaskTracker,
@@ -120,8 +120,8 @@ impl<R: ContainerRuntime> VolumeTaskServer<R> {
     }
 }
 
-async fn serve<R: ContainerRuntime>(
-    node: &Node<R>,
+async fn serve(
+    node: &Node,
     mut client: AgentServiceClient<Channel>,
     start: v1::StartVolumeTask,
     admission: Admission,
@@ -160,8 +160,8 @@ async fn serve<R: ContainerRuntime>(
 }
 
 /// Returns `None` if the stream ends first. Then the task has been cancelled.
-async fn run<R: ContainerRuntime>(
-    node: &Node<R>,
+async fn run(
+    node: &Node,
     messages: &mpsc::Sender<v1::ServeVolumeTaskRequest>,
     orders: &mut Streaming<v1::ServeVolumeTaskResponse>,
 ) -> Option<Result<v1::VolumeTaskResult, TaskFailure>> {
@@ -190,8 +190,8 @@ async fn report(progress: &watch::Sender<Progress>, messages: &mpsc::Sender<v1::
     }
 }
 
-async fn perform<R: ContainerRuntime>(
-    node: &Node<R>,
+async fn perform(
+    node: &Node,
     task: v1::VolumeTask,
     progress: &watch::Sender<Progress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
@@ -259,7 +259,7 @@ fn found(backups: Vec<Backup>) -> v1::VolumeTaskResult {
     v1::VolumeTaskResult { backups: backups.collect(), ..Default::default() }
 }
 
-impl<R: ContainerRuntime> Node<R> {
+impl Node {
     /// Returns whose containers and volumes are ours.
     fn owner(&self) -> Result<Owner, String> {
         let cluster = self.worker.cluster().ok_or("this node has not joined a cluster yet")?;

@@ -140,8 +140,8 @@ impl WorkerHandle {
     }
 }
 
-pub(crate) struct Worker<R> {
-    runtime: Arc<R>,
+pub(crate) struct Worker {
+    runtime: Arc<dyn ContainerRuntime>,
     identity: Identity,
     clock: Clock,
     state: NodeState,
@@ -151,7 +151,7 @@ pub(crate) struct Worker<R> {
     /// The balancer's warnings about published ports.
     warnings: watch::Receiver<PortWarnings>,
     /// `None` until the cluster is known, because only containers of this node in its cluster are looked for.
-    engine: Option<Engine<R>>,
+    engine: Option<Engine>,
     wake_at: Option<Instant>,
     checkpoints: CheckpointWriter,
     /// Replies that wait until a version of the checkpoint is on disk.
@@ -174,11 +174,11 @@ pub(crate) struct WorkerInputs {
     pub(crate) warnings: watch::Receiver<PortWarnings>,
 }
 
-struct Engine<R> {
-    executor: Executor<R>,
-    watch: EngineWatch<R>,
+struct Engine {
+    executor: Executor,
+    watch: EngineWatch,
     steps: FuturesUnordered<BoxFuture<'static, Done>>,
-    prober: Prober<R>,
+    prober: Prober,
     tests: FuturesUnordered<BoxFuture<'static, ProbeResult>>,
 }
 
@@ -196,8 +196,8 @@ enum Input {
     Timer,
 }
 
-impl<R: ContainerRuntime> Engine<R> {
-    fn new(runtime: &Arc<R>, owner: Owner, files: Files, pulled: Pulls) -> Self {
+impl Engine {
+    fn new(runtime: &Arc<dyn ContainerRuntime>, owner: Owner, files: Files, pulled: Pulls) -> Self {
         let executor = Executor::new(Arc::clone(runtime), owner, files, pulled);
         let watch = EngineWatch::new(executor.clone(), runtime.events(owner));
         let prober = Prober::new(Arc::clone(runtime));
@@ -217,10 +217,10 @@ impl<R: ContainerRuntime> Engine<R> {
     }
 }
 
-impl<R: ContainerRuntime> Worker<R> {
+impl Worker {
     /// Continues from a checkpoint, if there is one.
     pub(crate) fn new(
-        runtime: Arc<R>,
+        runtime: Arc<dyn ContainerRuntime>,
         identity: Identity,
         checkpoint: Option<Checkpoint>,
         WorkerInputs { files, pulled, connection, warnings }: WorkerInputs,

@@ -36,6 +36,7 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use bollard::{
     models::{ContainerCreateBody, ContainerCreateResponse, ContainerInspectResponse},
     query_parameters::{
@@ -232,6 +233,7 @@ impl DockerRuntime {
     }
 }
 
+#[async_trait]
 impl ContainerRuntime for DockerRuntime {
     fn resolve_with(&self, resolver: Resolver) {
         self.resolver.send_replace(resolver);

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use futures_util::{StreamExt, stream, stream::BoxStream};
 use skein_agent_core::Interruption;
 use skein_common::{InstanceId, Timestamp};
@@ -317,6 +318,7 @@ impl FakeRuntime {
     }
 }
 
+#[async_trait]
 impl ContainerRuntime for FakeRuntime {
     async fn version(&self) -> Result<String, RuntimeError> {
         Ok("fake 1".to_owned())

@@ -3,8 +3,9 @@
 //! Invariant: `Owner` decides whose containers and volumes are ours. Volumes of others are shown, and never changed.
 //! Deliberately not here: backups (`volume_tasks`).
 
-use std::{future::Future, path::PathBuf};
+use std::path::PathBuf;
 
+use async_trait::async_trait;
 use skein_common::Timestamp;
 
 use super::{Identity, Owner, RuntimeError};
@@ -36,26 +37,27 @@ pub struct VolumeUser {
 }
 
 /// Volumes of a container engine, and containers that stand still while a volume is copied.
+#[async_trait]
 pub trait VolumeRuntime: Send + Sync + 'static {
     /// Returns all volumes, with their users.
-    fn volumes(&self, owner: Owner) -> impl Future<Output = Result<Vec<VolumeView>, RuntimeError>> + Send;
+    async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError>;
 
     /// Creates an empty volume of `owner`, which may take the earlier content of another one. Returns its folder.
-    fn create_volume(
+    async fn create_volume(
         &self,
         owner: Owner,
         name: &str,
         moved_from: Option<&str>,
-    ) -> impl Future<Output = Result<PathBuf, RuntimeError>> + Send;
+    ) -> Result<PathBuf, RuntimeError>;
 
     /// Removes a volume with its content. One that a container uses is refused; a missing one is no error.
-    fn remove_volume(&self, name: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError>;
 
     /// Freezes all processes of a container.
-    fn pause(&self, container: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn pause(&self, container: &str) -> Result<(), RuntimeError>;
 
     /// Lets the processes continue. A container that is not paused, or is gone, is no error.
-    fn unpause(&self, container: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
+    async fn unpause(&self, container: &str) -> Result<(), RuntimeError>;
 
     /// Whether the container was paused through this runtime. It answers no probe then.
     fn is_paused(&self, container: &str) -> bool;

@@ -14,7 +14,7 @@ use skein_common::{ClusterId, NodeId, service::DEFAULT_STOP_GRACE};
 use crate::runtime::{ContainerRuntime, Owner, RuntimeError};
 
 /// Stops and removes all containers of these nodes.
-pub(super) async fn remove<R: ContainerRuntime>(runtime: Arc<R>, cluster: ClusterId, nodes: Vec<NodeId>) {
+pub(super) async fn remove(runtime: Arc<dyn ContainerRuntime>, cluster: ClusterId, nodes: Vec<NodeId>) {
     for node in nodes {
         match remove_of(&*runtime, Owner { cluster, node }).await {
             Ok(0) => {}
@@ -27,7 +27,7 @@ pub(super) async fn remove<R: ContainerRuntime>(runtime: Arc<R>, cluster: Cluste
     }
 }
 
-async fn remove_of<R: ContainerRuntime>(runtime: &R, owner: Owner) -> Result<usize, RuntimeError> {
+async fn remove_of(runtime: &dyn ContainerRuntime, owner: Owner) -> Result<usize, RuntimeError> {
     let containers = runtime.list(owner, None).await?;
     for container in &containers {
         runtime.stop(&container.id, DEFAULT_STOP_GRACE).await?;

@@ -32,7 +32,6 @@ use crate::{
     credentials::CredentialsError,
     exec::ExecServer,
     logs::LogPusher,
-    runtime::ContainerRuntime,
     usage::UsageReport,
     volume_tasks::VolumeTaskServer,
     worker::{JoinError, WorkerHandle},
@@ -101,7 +100,7 @@ pub(crate) struct Welcome {
 }
 
 /// The parts of the agent that a stream uses.
-pub(crate) struct Parts<R> {
+pub(crate) struct Parts {
     pub(crate) worker: WorkerHandle,
     /// Whether the container engine answers.
     pub(crate) engine: watch::Receiver<bool>,
@@ -110,14 +109,14 @@ pub(crate) struct Parts<R> {
     pub(crate) heard: Option<u64>,
     /// How often to measure.
     pub(crate) monitoring: watch::Sender<Arc<Monitoring>>,
-    pub(crate) logs: LogPusher<R>,
-    pub(crate) exec: ExecServer<R>,
-    pub(crate) volume_tasks: VolumeTaskServer<R>,
+    pub(crate) logs: LogPusher,
+    pub(crate) exec: ExecServer,
+    pub(crate) volume_tasks: VolumeTaskServer,
     /// `None` = this agent has no balancer.
     pub(crate) balancer: Option<BalancerHandle>,
 }
 
-impl<R> Parts<R> {
+impl Parts {
     fn measure(&self, monitoring: Monitoring) {
         self.monitoring.send_if_modified(|known| {
             let differs = **known != monitoring;
@@ -130,8 +129,8 @@ impl<R> Parts<R> {
 }
 
 /// A stream after the Welcome.
-pub(crate) struct Stream<'a, R> {
-    parts: &'a mut Parts<R>,
+pub(crate) struct Stream<'a> {
+    parts: &'a mut Parts,
     master: &'a Master,
     inbound: Streaming<v1::SessionResponse>,
     outbox: mpsc::Sender<v1::SessionRequest>,
@@ -157,12 +156,12 @@ pub(crate) struct Stream<'a, R> {
 }
 
 /// Sends the Hello, which reports everything that the node holds.
-pub(crate) async fn open<'a, R: ContainerRuntime>(
+pub(crate) async fn open<'a>(
     channel: Channel,
     master: &'a Master,
     hello: Hello,
-    parts: &'a mut Parts<R>,
-) -> Result<Stream<'a, R>, End> {
+    parts: &'a mut Parts,
+) -> Result<Stream<'a>, End> {
     let mut holdings = parts.worker.holdings();
     let held = holdings.borrow_and_update().clone();
     let (told, instances) = SentReports::everything(&held.news);
@@ -259,7 +258,7 @@ fn refused(status: Status) -> End {
     }
 }
 
-impl<R: ContainerRuntime> Stream<'_, R> {
+impl Stream<'_> {
     pub(crate) const fn welcome(&self) -> &Welcome {
         &self.welcome
     }

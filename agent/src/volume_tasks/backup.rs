@@ -14,10 +14,10 @@ use super::{
     process::{self, Event, Output},
     program::Program,
 };
-use crate::runtime::{ContainerRuntime, VolumeView};
+use crate::runtime::VolumeView;
 
-pub(super) async fn back_up<R: ContainerRuntime>(
-    node: &Node<R>,
+pub(super) async fn back_up(
+    node: &Node,
     repository: Repository,
     task: v1::BackUpVolumes,
     container: Option<String>,
@@ -73,11 +73,11 @@ pub(super) async fn copied(output: &mut Output, progress: &watch::Sender<Progres
     Ok(())
 }
 
-async fn save_output<R: ContainerRuntime>(
-    node: &Node<R>,
+async fn save_output(
+    node: &Node,
     repository: Repository,
     replica: Replica,
-    mut program: Program<R>,
+    mut program: Program,
     progress: &watch::Sender<Progress>,
 ) -> Result<Vec<Backup>, String> {
     let work = Work::BackUp { replica, volumes: Vec::new() };
@@ -97,10 +97,7 @@ async fn save_output<R: ContainerRuntime>(
     Ok(backups)
 }
 
-pub(super) async fn folders<R: ContainerRuntime>(
-    node: &Node<R>,
-    names: &[String],
-) -> Result<Vec<VolumeFolder>, String> {
+pub(super) async fn folders(node: &Node, names: &[String]) -> Result<Vec<VolumeFolder>, String> {
     if names.is_empty() {
         return Err("the service has no volumes to back up: name some, or a program for `dump`".to_owned());
     }

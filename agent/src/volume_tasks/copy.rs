@@ -54,8 +54,8 @@ impl NewVolume {
 }
 
 /// Saves the content of a volume in the repository.
-pub(super) async fn save<R: ContainerRuntime>(
-    node: &Node<R>,
+pub(super) async fn save(
+    node: &Node,
     repository: Repository,
     task: v1::SaveVolumeCopy,
     progress: &watch::Sender<Progress>,
@@ -73,8 +73,8 @@ pub(super) async fn save<R: ContainerRuntime>(
 }
 
 /// Creates a volume with the saved content.
-pub(super) async fn restore<R: ContainerRuntime>(
-    node: &Node<R>,
+pub(super) async fn restore(
+    node: &Node,
     repository: Repository,
     task: v1::RestoreVolumeCopy,
     progress: &watch::Sender<Progress>,
@@ -110,7 +110,7 @@ pub(super) async fn restore<R: ContainerRuntime>(
 }
 
 /// Creates a volume that shows that it is unfinished. Returns what removes it again.
-async fn create<R: ContainerRuntime>(node: &Node<R>, name: String) -> Result<(NewVolume, OnDrop), String> {
+async fn create(node: &Node, name: String) -> Result<(NewVolume, OnDrop), String> {
     if known(node).await?.iter().any(|volume| volume.name == name) {
         return Err(format!(
             "node {} already has a volume {name}: choose another name, or delete it first",
@@ -139,7 +139,7 @@ fn cannot_create(volume: &str, error: &dyn std::error::Error) -> String {
 }
 
 /// Removes an unfinished volume. If a container has written into it, only the unfinished copy is removed.
-async fn discard<R: ContainerRuntime>(runtime: Arc<R>, volume: NewVolume) {
+async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
     let NewVolume { name, content, unfinished } = volume;
     let removed = match blocking(move || Ok(fs::read_dir(content)?.next().is_none())).await {
         Ok(true) => runtime.remove_volume(&name).await.map_err(|error| error.to_string()),
@@ -155,7 +155,7 @@ async fn discard<R: ContainerRuntime>(runtime: Arc<R>, volume: NewVolume) {
 }
 
 /// Removes what an earlier run of the agent has left unfinished.
-async fn recover<R: ContainerRuntime>(node: &Node<R>) -> Result<(), String> {
+async fn recover(node: &Node) -> Result<(), String> {
     // Without a cluster it has copied nothing.
     let Ok(owner) = node.owner() else { return Ok(()) };
     let ours = known(node).await?.into_iter().filter(move |volume| volume.owner == Some(owner));
@@ -174,19 +174,19 @@ async fn recover<R: ContainerRuntime>(node: &Node<R>) -> Result<(), String> {
 }
 
 /// Like `recover`. If it fails, the next copy tries again.
-pub(super) async fn recover_at_start<R: ContainerRuntime>(node: Arc<Node<R>>) {
+pub(super) async fn recover_at_start(node: Arc<Node>) {
     if let Err(error) = node.has_recovered_copies.get_or_try_init(|| recover(&node)).await {
         tracing::debug!(error, "unfinished copies of volumes cannot be looked for now");
     }
 }
 
-async fn users<R: ContainerRuntime>(node: &Node<R>, name: &str) -> Result<Vec<VolumeUser>, String> {
+async fn users(node: &Node, name: &str) -> Result<Vec<VolumeUser>, String> {
     let volume = known(node).await?.into_iter().find(|volume| volume.name == name);
     Ok(volume.map(|volume| volume.users).unwrap_or_default())
 }
 
 /// Refuses a volume that a running container uses, unless the user wants that.
-async fn check_use<R: ContainerRuntime>(node: &Node<R>, task: &v1::SaveVolumeCopy) -> Result<(), String> {
+async fn check_use(node: &Node, task: &v1::SaveVolumeCopy) -> Result<(), String> {
     if task.while_used {
         return Ok(());
     }

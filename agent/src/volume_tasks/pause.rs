@@ -49,7 +49,7 @@ impl Pause {
     }
 }
 
-pub(super) async fn pause<R: ContainerRuntime>(node: &Node<R>, container: &str) -> Result<Pause, String> {
+pub(super) async fn pause(node: &Node, container: &str) -> Result<Pause, String> {
     let ((tell, told), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
     let (runtime, known, container) = (Arc::clone(&node.runtime), node.paused.clone(), container.to_owned());
     let task = node.tracker.spawn(async move {
@@ -74,7 +74,7 @@ impl PausedContainers {
     }
 
     /// Lets containers continue that an earlier run of the agent left paused.
-    pub(super) async fn recover<R: ContainerRuntime>(self, runtime: Arc<R>) {
+    pub(super) async fn recover(self, runtime: Arc<dyn ContainerRuntime>) {
         let Some(file) = self.folder.as_ref().map(|folder| folder.join(FILE)) else { return };
         let Ok(Ok(left)) = task::spawn_blocking(move || fs::read_to_string(file)).await else { return };
         self.lock().extend(left.lines().map(str::to_owned));
@@ -88,7 +88,7 @@ impl PausedContainers {
         self.ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn resume<R: ContainerRuntime>(&self, runtime: &R, container: &str) {
+    async fn resume(&self, runtime: &dyn ContainerRuntime, container: &str) {
         for _ in 0..TRIES {
             match runtime.unpause(container).await {
                 Ok(()) => {

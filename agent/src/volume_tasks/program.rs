@@ -18,8 +18,8 @@ use crate::runtime::{ContainerRuntime, Exec, ExecCommand, ExecOutput, RuntimeErr
 /// How much of what it writes to stderr is kept for an error message.
 const KEPT_BYTES: usize = 1024;
 
-pub(super) struct Program<R> {
-    runtime: Arc<R>,
+pub(super) struct Program {
+    runtime: Arc<dyn ContainerRuntime>,
     /// The engine's id.
     id: String,
     /// For messages.
@@ -30,10 +30,10 @@ pub(super) struct Program<R> {
     ender: OnDrop,
 }
 
-impl<R: ContainerRuntime> Program<R> {
+impl Program {
     /// Starts the program. Without an input it reads nothing.
     pub(super) async fn start(
-        node: &Node<R>,
+        node: &Node,
         container: Option<&str>,
         program: v1::ContainerProgram,
         has_input: bool,

@@ -32,8 +32,8 @@ use crate::runtime::{ContainerRuntime, VolumeView};
 const UNFINISHED: &str = "restoring";
 
 /// Returns the volumes that have the earlier content. A failure says whether some volumes have been replaced.
-pub(super) async fn restore<R: ContainerRuntime>(
-    node: &Node<R>,
+pub(super) async fn restore(
+    node: &Node,
     repository: Repository,
     task: v1::RestoreVolumes,
     container: Option<String>,
@@ -63,10 +63,7 @@ pub(super) async fn restore<R: ContainerRuntime>(
     Ok(moved_aside)
 }
 
-async fn exchange_all<R: ContainerRuntime>(
-    node: &Node<R>,
-    targets: &[Target],
-) -> Result<Vec<String>, TaskFailure> {
+async fn exchange_all(node: &Node, targets: &[Target]) -> Result<Vec<String>, TaskFailure> {
     let (mut moved_aside, at) = (Vec::new(), now());
     for (done, target) in targets.iter().enumerate() {
         match exchange(node, target, at).await {
@@ -95,12 +92,12 @@ struct Target {
     is_new: bool,
 }
 
-pub(super) async fn known<R: ContainerRuntime>(node: &Node<R>) -> Result<Vec<VolumeView>, String> {
+pub(super) async fn known(node: &Node) -> Result<Vec<VolumeView>, String> {
     node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
 }
 
 /// Refuses volumes that are in use, or whose content is elsewhere.
-async fn check_all<R: ContainerRuntime>(node: &Node<R>, names: &[String]) -> Result<(), String> {
+async fn check_all(node: &Node, names: &[String]) -> Result<(), String> {
     let volumes = known(node).await?;
     for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
         let name = &volume.name;
@@ -120,10 +117,7 @@ async fn check_all<R: ContainerRuntime>(node: &Node<R>, names: &[String]) -> Res
 }
 
 /// Creates the volumes that do not exist. Returns where the backup is written, and what undoes it all.
-async fn prepare<R: ContainerRuntime>(
-    node: &Node<R>,
-    names: &[String],
-) -> Result<(Vec<Target>, OnDrop), String> {
+async fn prepare(node: &Node, names: &[String]) -> Result<(Vec<Target>, OnDrop), String> {
     let (owner, known) = (node.owner()?, known(node).await?);
     let mut targets = Vec::new();
     for name in names {
@@ -147,7 +141,7 @@ async fn prepare<R: ContainerRuntime>(
     Ok((targets, undo))
 }
 
-async fn undo<R: ContainerRuntime>(runtime: Arc<R>, targets: Vec<Target>) {
+async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<Target>) {
     for Target { name, unfinished, is_new, .. } in targets {
         if let Err(error) = blocking(move || remove(&unfinished)).await {
             let error = &error as &dyn std::error::Error;
@@ -162,11 +156,7 @@ async fn undo<R: ContainerRuntime>(runtime: Arc<R>, targets: Vec<Target>) {
 }
 
 /// Puts the restored content in the place of the present one. Returns the volume that has the latter.
-async fn exchange<R: ContainerRuntime>(
-    node: &Node<R>,
-    target: &Target,
-    at: Timestamp,
-) -> Result<Option<String>, String> {
+async fn exchange(node: &Node, target: &Target, at: Timestamp) -> Result<Option<String>, String> {
     let Target { name, content, unfinished, .. } = target.clone();
     let failed = |error: &io::Error| cannot_replace(&target.name, error);
     let present = content.clone();
@@ -218,11 +208,11 @@ fn compact(at: Timestamp) -> String {
     text.split('.').next().unwrap_or_default().replace(['-', ':'], "")
 }
 
-async fn load_output<R: ContainerRuntime>(
-    node: &Node<R>,
+async fn load_output(
+    node: &Node,
     repository: Repository,
     backup: String,
-    mut program: Program<R>,
+    mut program: Program,
     progress: &watch::Sender<Progress>,
 ) -> Result<(), String> {
     let mut input = program.take_input().ok_or("the program has no input")?;

@@ -14,7 +14,7 @@ use skein_proto::{convert::timestamp_to_wire, v1};
 use tokio::task;
 
 use super::Node;
-use crate::runtime::{ContainerRuntime, VolumeView};
+use crate::runtime::VolumeView;
 
 /// All sizes together may take this long to find out.
 const SIZES_WITHIN: Duration = Duration::from_secs(5);
@@ -22,10 +22,7 @@ const SIZES_WITHIN: Duration = Duration::from_secs(5);
 const BLOCK: u64 = 512;
 
 /// Returns the volumes that are ours, or that our containers use. With a name, returns only the volume that has it.
-pub(super) async fn list<R: ContainerRuntime>(
-    node: &Node<R>,
-    name: &str,
-) -> Result<Vec<v1::NodeVolume>, String> {
+pub(super) async fn list(node: &Node, name: &str) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
     let mut volumes = node.runtime.volumes(owner).await.map_err(|error| error.to_string())?;
     volumes.retain(|volume| match name {
@@ -72,7 +69,7 @@ fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
     Ok(total)
 }
 
-pub(super) async fn remove<R: ContainerRuntime>(node: &Node<R>, name: &str) -> Result<(), String> {
+pub(super) async fn remove(node: &Node, name: &str) -> Result<(), String> {
     let (owner, on) = (node.owner()?, &node.name);
     let volumes = node.runtime.volumes(owner).await.map_err(|error| error.to_string())?;
     let volume = volumes.into_iter().find(|volume| volume.name == name);

@@ -16,10 +16,7 @@ use skein_agent_core::{ContainerCheck, ContainerList, RuntimeError};
 use skein_common::InstanceId;
 use tokio::time::{self, Instant};
 
-use crate::{
-    executor::Executor,
-    runtime::{ContainerRuntime, RuntimeEvent},
-};
+use crate::{executor::Executor, runtime::RuntimeEvent};
 
 /// A safety net in case events are missed, not the usual way to notice changes.
 const RELIST: Duration = Duration::from_secs(30);
@@ -37,8 +34,8 @@ pub(super) enum Sight {
     Nothing,
 }
 
-pub(super) struct EngineWatch<R> {
-    executor: Executor<R>,
+pub(super) struct EngineWatch {
+    executor: Executor,
     events: BoxStream<'static, RuntimeEvent>,
     listing: Option<BoxFuture<'static, Result<ContainerList, RuntimeError>>>,
     list_again: bool,
@@ -50,8 +47,8 @@ pub(super) struct EngineWatch<R> {
     is_away: bool,
 }
 
-impl<R: ContainerRuntime> EngineWatch<R> {
-    pub(super) fn new(executor: Executor<R>, events: BoxStream<'static, RuntimeEvent>) -> Self {
+impl EngineWatch {
+    pub(super) fn new(executor: Executor, events: BoxStream<'static, RuntimeEvent>) -> Self {
         Self {
             executor,
             events,

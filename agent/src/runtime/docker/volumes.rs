@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use async_trait::async_trait;
 use bollard::{
     models::{ContainerSummary, ContainerSummaryStateEnum as State, Volume, VolumeCreateRequest},
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
@@ -35,6 +36,7 @@ impl Paused {
     }
 }
 
+#[async_trait]
 impl VolumeRuntime for DockerRuntime {
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError> {
         let limit = self.connection.limits.read;

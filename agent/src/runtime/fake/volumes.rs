@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use async_trait::async_trait;
+
 use super::{
     super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
     FakeRuntime,
@@ -62,6 +64,7 @@ impl FakeRuntime {
     }
 }
 
+#[async_trait]
 impl VolumeRuntime for FakeRuntime {
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError> {
         self.call(|_| std::time::Duration::ZERO, |_| {}).await?;
