@@ -15,14 +15,9 @@ pub mod v1 {
     include!("../generated/skein.v1.rs");
 }
 
-/// Generated from `proto/external`: protocols of other projects.
-#[allow(clippy::all, clippy::pedantic, clippy::large_futures)]
-pub mod externalgrpc {
-    include!("../generated/clusterautoscaler.cloudprovider.v1.externalgrpc.rs");
-}
-
 pub use convert::InvalidMessage;
 pub use protocols::{AGENT_PROTOCOL, ProtocolRange};
+pub use skein_proto_external::externalgrpc;
 
 /// All messages and services of `skein.v1` and their imports, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/skein.bin");
