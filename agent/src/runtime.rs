@@ -305,8 +305,8 @@ pub enum Resolver {
 
 /// A container engine. Implementations bound every call in time.
 ///
-/// The agent uses it as a trait object. As a type parameter, it would compile the whole agent again in every program and
-/// test that starts one.
+/// The engine is a trait object. With a type parameter, every program and test that starts an agent would compile the
+/// whole agent again.
 #[async_trait]
 pub trait ContainerRuntime: VolumeRuntime {
     /// Sets the name server for containers that are created from now on.
