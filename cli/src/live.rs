@@ -12,7 +12,7 @@ use crate::{
     failure::Failure,
     output::text::shorten,
     output::{self, Format, Row, table, text},
-    watch::{Instances, Nodes, Services, Watch},
+    watch::{Instances, Nodes, Services, Subject, Watch},
 };
 
 /// Minimum time between two fetches.
@@ -87,18 +87,20 @@ impl<'a> Signals<'a> {
             () = sleep_until(fetched + self.longest) => return Ok(()),
         }
         // Waits, so that one fetch covers a burst of changes.
-        sleep_until(fetched + SHORTEST_PAUSE).await;
-        if let Some(services) = &mut self.services {
-            while services.take_ready().is_some() {}
-        }
-        if let Some(instances) = &mut self.instances {
-            while instances.take_ready().is_some() {}
-        }
-        Ok(())
+        let soon = fetched + SHORTEST_PAUSE;
+        skip_until(&mut self.services, soon).await?;
+        skip_until(&mut self.instances, soon).await?;
+        skip_until(&mut self.nodes, soon).await
     }
 }
 
-async fn next<S: crate::watch::Subject>(watch: &mut Option<Watch<'_, S>>) -> Result<(), Failure> {
+async fn skip_until<S: Subject>(watch: &mut Option<Watch<'_, S>>, deadline: Instant) -> Result<(), Failure> {
+    let Some(watch) = watch else { return Ok(()) };
+    while watch.next_until(deadline).await?.is_some() {}
+    Ok(())
+}
+
+async fn next<S: Subject>(watch: &mut Option<Watch<'_, S>>) -> Result<(), Failure> {
     match watch {
         Some(watch) => watch.next().await.map(|_| ()),
         None => std::future::pending().await,

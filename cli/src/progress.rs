@@ -264,18 +264,10 @@ impl<'a> View<'a> {
             () = sleep_until(looked + LONGEST_PAUSE) => return Ok(()),
         }
         // Collects the rest of a burst of changes.
-        let soon = looked + SHORTEST_PAUSE;
-        loop {
-            tokio::select! {
-                biased;
-                () = sleep_until(soon) => return Ok(()),
-                news = self.watch.next() => match news {
-                    Ok(news) => self.take(news),
-                    Err(failure) if failure.is_not_found() => return Ok(()),
-                    Err(failure) => return Err(failure),
-                },
-            }
+        while let Some(news) = found(self.watch.next_until(looked + SHORTEST_PAUSE).await)?.flatten() {
+            self.take(news);
         }
+        Ok(())
     }
 
     fn take(&mut self, news: News<Instance>) {

@@ -11,6 +11,7 @@ use skein_proto::v1::{
     watch_instances_response as instance_word, watch_nodes_response as node_word,
     watch_services_response as service_word,
 };
+use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Response, Status, Streaming};
 use tonic_types::StatusExt as _;
 
@@ -113,9 +114,13 @@ impl<'a, S: Subject> Watch<'a, S> {
         self.revision
     }
 
-    /// Returns a change that has already been received, without waiting.
-    pub fn take_ready(&mut self) -> Option<News<S::Item>> {
-        self.ready.pop_front()
+    /// Returns the next change, or `None` at the deadline. Changes that have already arrived are returned after the
+    /// deadline, too, so that a slow reader does not fall further and further behind.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn next_until(&mut self, deadline: Instant) -> Result<Option<News<S::Item>>, Failure> {
+        timeout_at(deadline, self.next()).await.ok().transpose()
     }
 
     async fn open(&mut self) -> Result<(), Failure> {

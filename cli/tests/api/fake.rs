@@ -10,6 +10,7 @@ use std::{
     path::Path,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use skein_proto::v1::{
@@ -67,6 +68,8 @@ pub struct World {
     pub instance_usage: Vec<v1::InstanceUsage>,
     /// Errors for the next calls of each method. After them the method succeeds.
     pub refusals: HashMap<&'static str, VecDeque<Status>>,
+    /// How long the master takes to read a service.
+    pub read_time: Duration,
     /// Scripts for the next watches of instances. Without a script, a watch sends the instances and stays open.
     pub instance_watches: VecDeque<Vec<Result<v1::WatchInstancesResponse, Status>>>,
     pub logs: VecDeque<Vec<Result<v1::StreamLogsResponse, Status>>>,
@@ -285,6 +288,8 @@ impl ServiceService for Fake {
     async fn get_service(&self, request: Request<v1::GetServiceRequest>) -> Answer<v1::GetServiceResponse> {
         let request = request.into_inner();
         let service = self.call("get_service", &request.service)?.service(&request.service)?;
+        let read_time = self.world.lock().expect("no test panicked with the lock").read_time;
+        tokio::time::sleep(read_time).await; // polls: nothing, the time itself is the fault
         Ok(Response::new(v1::GetServiceResponse { service: Some(service) }))
     }
 

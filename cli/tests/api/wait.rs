@@ -1,6 +1,6 @@
 //! Tests waiting for the desired state: resumed watches, progress messages, and leaving early.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use skein_proto::v1::{self, Phase};
 use tokio::sync::oneshot;
@@ -38,6 +38,28 @@ async fn a_watch_resumes_behind_what_it_has_seen() {
     let world = world.lock().unwrap();
     assert_eq!(world.keys("watch_instances"), ["0", "6"]);
     assert_eq!(world.masters_asked("watch_instances"), ["a", "b"]);
+}
+
+#[tokio::test]
+async fn a_slow_master_is_not_asked_again_for_every_change() {
+    const CHANGES: u64 = 40;
+    let world = world();
+    add_service(&world, service("web", 1));
+    let a = serve("a", &world).await;
+    {
+        let mut script = vec![Ok(snapshot(instance("web", 1, Phase::Pulling))), Ok(synced(1))];
+        script
+            .extend((2..=CHANGES).map(|revision| Ok(changed(revision, instance("web", 1, Phase::Starting)))));
+        script.push(Ok(changed(CHANGES + 1, instance("web", 1, Phase::Ready))));
+        let mut world = world.lock().unwrap();
+        world.instance_watches = VecDeque::from([script]);
+        // Longer than the pause in which the command collects changes.
+        world.read_time = Duration::from_millis(150);
+    }
+    let ended = skein(&[&a], "service scale web=1").await;
+    assert_eq!(ended.code, 0, "{}", ended.err);
+    let reads = world.lock().unwrap().keys("get_service").len();
+    assert!(reads < 10, "{reads} reads for {CHANGES} changes");
 }
 
 #[tokio::test]
