@@ -20,7 +20,7 @@ use crate::{
     docker::{Cleanup, Container, Docker},
     ports::Port,
     process::{self, Process},
-    wait, watch,
+    wait, warnings, watch,
 };
 
 const FORM_LIMIT: Duration = Duration::from_secs(20);
@@ -28,8 +28,6 @@ const FORM_LIMIT: Duration = Duration::from_secs(20);
 const MASTERS_FROM: usize = 200;
 /// The file with the cluster key, in the folder of the cluster.
 const KEY: &str = "cluster.key";
-/// Warnings that are correct when masters run longer than their agents.
-const ALWAYS_ALLOWED: &[&str] = &["nodes that are silent together are held"];
 
 /// A process of the cluster.
 #[derive(Debug)]
@@ -321,12 +319,12 @@ impl Deployment {
         self.finished = true;
     }
 
-    /// Checks at the end of a test that everything still runs that should, that the logs are clean, and that no
-    /// container of the cluster is left.
+    /// Checks at the end of a test that everything still runs that should, that the logs have only the `expected`
+    /// [`warnings`], and that no container of the cluster is left.
     ///
     /// # Errors
     /// The first check that fails.
-    pub async fn finish(mut self, allowed: &[&str]) -> Result<()> {
+    pub async fn finish(mut self, expected: &[&[&str]]) -> Result<()> {
         let left = self.docker.of_cluster(&self.cluster_id).await?;
         if !left.is_empty() {
             bail!(
@@ -334,7 +332,7 @@ impl Deployment {
                 left.iter().map(|container| &container.name).collect::<Vec<_>>()
             );
         }
-        let allowed = [allowed, ALWAYS_ALLOWED].concat();
+        let allowed = [expected, &[warnings::SILENT_NODES]].concat().concat();
         let mut complaints = Vec::new();
         for process in self.agents.iter_mut().chain(self.masters.iter_mut().map(|master| &mut master.process))
         {

@@ -26,5 +26,6 @@ pub mod traffic;
 pub mod upgrade;
 pub mod wait;
 pub mod wall_clock;
+pub mod warnings;
 pub mod watch;
 pub mod writer;

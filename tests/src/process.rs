@@ -13,12 +13,10 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::wait;
+use crate::{wait, warnings};
 
 /// Time limit for a program to end after it was asked to.
 const END_TIMEOUT: Duration = Duration::from_secs(20);
-/// A master correctly logs this after a kill during a write.
-const OF_THE_KILLED: &str = "cut off the end of the Raft log";
 /// Time limit of a command. Many commands wait until the cluster has reached the desired state.
 const RUN_TIMEOUT: Duration = Duration::from_mins(3);
 /// Number of lines of each log that a failure shows.
@@ -243,7 +241,7 @@ impl Process {
         self.output()
             .lines()
             .filter(|line| is_complaint(line) && !allowed.iter().any(|text| line.contains(text)))
-            .filter(|line| !(self.was_killed && line.contains(OF_THE_KILLED)))
+            .filter(|line| !(self.was_killed && warnings::TORN_WRITE.iter().any(|text| line.contains(text))))
             .map(|line| format!("{}: {line}", self.name))
             .collect()
     }

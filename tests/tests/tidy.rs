@@ -235,6 +235,20 @@ fn tests_wait_for_what_they_want_to_see() {
 }
 
 #[test]
+fn the_warnings_that_tests_expect_exist() {
+    let files = sources();
+    let list = files.iter().find(|file| file.path == "tests/src/warnings.rs").expect("the list of warnings");
+    let expected: Vec<&str> = list.text.split('"').skip(1).step_by(2).collect();
+    assert!(!expected.is_empty(), "no texts in {}", list.path);
+    let product = || files.iter().filter(|file| file.is_rust() && !file.is_test());
+    let is_logged = |text: &str| product().any(|file| file.without_tests().contains(text));
+    check(
+        "the product no longer has these messages: put their new wording into tests/src/warnings.rs",
+        expected.into_iter().filter(|text| !is_logged(text)).map(str::to_owned),
+    );
+}
+
+#[test]
 fn nothing_of_a_private_machine_is_in_the_text() {
     // Concatenated, so that this file does not contain the texts itself.
     let private = [concat!("/wor", "k/"), concat!("/ro", "ot/"), concat!("/ho", "me/")];

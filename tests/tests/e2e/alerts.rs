@@ -18,7 +18,7 @@ use skein_tests::{
     deployment::{Deployment, Flags},
     http,
     ports::Port,
-    tools, wait,
+    tools, wait, warnings,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -29,8 +29,6 @@ use tokio::{
 const LIMIT: Duration = Duration::from_secs(60);
 /// Long enough for a new leader to record and evaluate twice.
 const QUIET: Duration = Duration::from_secs(35);
-/// Warnings that killed masters and agents cause in the others.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on", "alerts not committed"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
@@ -104,7 +102,7 @@ async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
     };
     ensure!((count("AlertFiring"), count("AlertResolved")) == (1, 1), "{events}");
     cluster.all_nodes_ready().await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::UNCOMMITTED_ALERTS]).await
 }
 
 /// Waits until the listed alert of n1 meets the condition.

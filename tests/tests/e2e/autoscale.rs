@@ -12,7 +12,7 @@ use skein_tests::{
     deployment::{Deployment, Flags},
     http,
     traffic::{Shape, Traffic},
-    wait,
+    wait, warnings,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -23,7 +23,6 @@ use tokio::{
 const LIMIT: Duration = Duration::from_secs(60);
 /// The request rate covers half a minute. The window and the burst of the example add to that.
 const SHRINKS_WITHIN: Duration = Duration::from_secs(120);
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 const WEB: &str = "autoscale_web";
 const RARE: &str = "autoscale_rare";
 const CALM: Shape = Shape { kept: 3, per_second: 15, fresh_per_second: 2 };
@@ -97,7 +96,7 @@ fn check_chain(decisions: &[v1::AutoscaleDecision]) -> Result<()> {
 async fn end(cluster: Deployment) -> Result<()> {
     cluster.skein(&["stack", "rm", "autoscale"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

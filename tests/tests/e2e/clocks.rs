@@ -22,6 +22,7 @@ use skein_tests::{
     spec::service,
     wait,
     wall_clock::WallClock,
+    warnings,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
@@ -30,14 +31,6 @@ const TWO_YEARS: i32 = 730;
 /// How long the clock of the leader is wrong.
 const JUMP: Duration = Duration::from_secs(2);
 const LABEL: &str = "value";
-/// Warnings about wrong clocks and expired keys, and about masters that are stopped one by one.
-const EXPECTED: &[&str] = &[
-    "the clock was set forward",
-    "the clock was changed",
-    "the key of this node has expired",
-    "master unreachable",
-    "leadership was not handed on",
-];
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
     Deployment::start(masters, agents, &Flags { secured: true, ..Flags::default() }).await
@@ -112,7 +105,7 @@ async fn a_cluster_that_was_off_for_two_years_returns_by_itself() -> Result<()> 
 
     cluster.client.delete("web").await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(EXPECTED).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::WRONG_CLOCKS]).await
 }
 
 /// Changes a label of the service once for each request id, however often it is called.
@@ -169,7 +162,7 @@ async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()> {
     let changed = changed_at(&write(&cluster, leader, "last", "last").await?)?;
     ensure!(is_in_days(&changed, 0), "{changed}");
     cluster.client.delete("web").await?;
-    cluster.finish(EXPECTED).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::WRONG_CLOCKS]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,5 +194,5 @@ async fn a_wrong_clock_is_named_and_only_has_to_be_corrected() -> Result<()> {
         answer.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await?;
-    cluster.finish(EXPECTED).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::WRONG_CLOCKS]).await
 }

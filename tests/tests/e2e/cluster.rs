@@ -13,7 +13,7 @@ use skein_tests::{
     docker::Container,
     http,
     spec::SAMPLE_IMAGE,
-    wait,
+    wait, warnings,
     watch::is_ready,
 };
 
@@ -31,8 +31,6 @@ services:
     deploy:
       replicas: 3
 "#;
-/// Warnings that killed processes cause in the others.
-const ALLOWED: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_lives_through_everything() -> Result<()> {
@@ -53,7 +51,7 @@ async fn a_cluster_lives_through_everything() -> Result<()> {
         ensure!(before.is_untouched(&now), "a foreign container was touched: {now:?}");
     }
     drop(foreign);
-    cluster.finish(ALLOWED).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 /// A few huge pages are a third of the memory of an idle master.

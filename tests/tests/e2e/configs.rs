@@ -9,11 +9,10 @@ use std::{fs, path::Path, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, Flags},
-    wait,
+    wait, warnings,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
-const ALLOWED: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 /// Writes the example with this content of its file.
 fn compose(cluster: &Deployment, content: &str) -> Result<String> {
@@ -115,5 +114,5 @@ async fn an_edited_config_is_a_rollout_and_restarts_need_no_master() -> Result<(
         wait::expect(left.is_empty(), || format!("{left:?}"))
     })
     .await?;
-    cluster.finish(ALLOWED).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }

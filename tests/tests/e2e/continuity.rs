@@ -11,11 +11,10 @@ use skein_tests::{
     death,
     deployment::{Deployment, Flags},
     traffic::Shape,
+    warnings,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
-/// Warnings that killed masters and the killed instance cause in the others.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on", "an instance keeps failing"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_is_lost() -> Result<()> {
@@ -30,7 +29,7 @@ async fn no_request_is_lost() -> Result<()> {
     ensure!(all.failed == taken_along, "{} of {}: {:#?}", all.failed, all.failed + all.answered, all.reasons);
     cluster.skein(&["stack", "rm", "edge"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::KILLED_INSTANCE]).await
 }
 
 /// Only requests that must not be retried may fail when an instance is killed. The times are measured by `make bench
@@ -51,5 +50,5 @@ async fn who_is_killed_takes_no_request_along() -> Result<()> {
     ensure!(all.failed == all.failed_posts, "{} of {}: {:#?}", all.failed, all.answered, all.reasons);
     cluster.skein(&["stack", "rm", "death"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::KILLED_INSTANCE]).await
 }

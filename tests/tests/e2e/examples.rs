@@ -9,19 +9,17 @@ use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Desired, Instance, JobPhase, RolloutPhase};
 use skein_tests::{
     deployment::{Deployment, Flags, show_instances},
-    http, wait,
+    http, wait, warnings,
     watch::{Watcher, is_ready},
 };
 use tokio::{net::UdpSocket, time::timeout};
 
 const LIMIT: Duration = Duration::from_secs(40);
-/// Warnings that masters log while they are stopped one by one.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 async fn end(cluster: Deployment, stack: &str) -> Result<()> {
     cluster.skein(&["stack", "rm", stack]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 /// Waits until this job has completed.

@@ -23,7 +23,7 @@ use skein_tests::{
     client::Client,
     deployment::{Deployment, Flags, show_instances},
     spec::{SAMPLE_IMAGE, SAMPLE_IMAGE_NEXT, service},
-    wait,
+    wait, warnings,
     watch::{Watcher, is_ready},
 };
 
@@ -32,8 +32,6 @@ const WEB: &str = "web";
 const REPLICAS: usize = 6;
 /// Seconds between two due times: longer than an election takes on a busy machine.
 const EVERY: u64 = 6;
-/// Warnings that killed masters cause in the others.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 /// Returns how often each operation is repeated with a kill. A first run without a kill measures its duration.
 fn points() -> usize {
@@ -228,7 +226,7 @@ impl Test {
             self.cluster.skein(&["service", "rm", service]).await?;
         }
         self.cluster.no_containers(LIMIT).await?;
-        self.cluster.finish(ENDING).await
+        self.cluster.finish(&[warnings::STOPPED_MASTERS]).await
     }
 }
 

@@ -15,12 +15,11 @@ use skein_tests::{
     deployment::{Deployment, Flags},
     http,
     ports::Port,
-    tools, wait,
+    tools, wait, warnings,
 };
 
 /// Metrics are recorded every 15 s.
 const LIMIT: Duration = Duration::from_secs(60);
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 /// Queries for both systems. Their results have at most one label.
 const QUESTIONS: &[&str] = &[
@@ -78,7 +77,7 @@ async fn a_prometheus_reads_the_whole_cluster() -> Result<()> {
 
     cluster.skein(&["stack", "rm", "balance"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 /// Returns the latest values by their only label.

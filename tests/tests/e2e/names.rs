@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, process::Command, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, Flags},
-    http, wait,
+    http, wait, warnings,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
@@ -25,8 +25,6 @@ const HOST_MODE: &str = "services:
     image: skein-sample:v1
     ports: [{ target: 8080, published: 8096, mode: host }]
 ";
-/// Warnings that masters log while they are stopped one by one.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 /// Runs the sample as a client in a container of this service. Returns whether it succeeded, and its output.
 async fn run(cluster: &Deployment, service: &str, words: &[&str]) -> Result<(bool, String)> {
@@ -124,7 +122,7 @@ async fn services_talk_by_name_while_they_come_go_and_nobody_governs() -> Result
     .await?;
     cluster.skein(&["stack", "rm", "names"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 async fn deploy(cluster: &Deployment, stack: &str, text: &str) -> Result<()> {
@@ -178,5 +176,5 @@ async fn what_an_image_exposes_is_reached_by_name_also_after_a_restart_without_m
         cluster.skein(&["stack", "rm", stack]).await?;
     }
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }

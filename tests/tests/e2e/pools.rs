@@ -19,13 +19,11 @@ use skein_tests::{
     deployment::{Deployment, Flags},
     process,
     spec::service,
-    wait,
+    wait, warnings,
     watch::{Watcher, is_ready},
 };
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Warnings that masters log while they are killed and stopped.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on", "not committed", "no quorum"];
 
 /// The folder of the provider. Dropping it ends the provider's agents.
 struct Provider {
@@ -185,5 +183,5 @@ async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<()> 
     cluster.skein(&["pool", "rm", "burst"]).await?;
     cluster.skein(&["service", "rm", "web", "api"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::LOST_QUORUM]).await
 }

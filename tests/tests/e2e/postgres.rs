@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use skein_tests::{
     deployment::{Deployment, Flags},
-    wait,
+    wait, warnings,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -34,8 +34,6 @@ const VOLUME: &str = "skein-test-postgres";
 const MANUAL: &str = include_str!("../../../docs/volume-backups.md");
 /// URL of another S3 server than the test's own. It needs the bucket `shop` and the key `id` with the secret `secret`.
 const S3_SERVER: &str = "SKEIN_TEST_S3_SERVER";
-/// Warnings that masters log while they are stopped one by one.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 /// A connection in PostgreSQL's own protocol, which is simple without a password.
 struct Session(TcpStream);
@@ -196,5 +194,5 @@ async fn a_database_continues_on_another_node_with_all_rows_of_its_backup() -> R
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
     cluster.docker.remove_volume(VOLUME).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }

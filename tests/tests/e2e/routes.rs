@@ -14,7 +14,7 @@ use rustls::{
 };
 use skein_tests::{
     deployment::{Deployment, Flags},
-    wait,
+    wait, warnings,
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -23,7 +23,6 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 const LIMIT: Duration = Duration::from_secs(40);
-const ALLOWED: &[&str] = &["master unreachable", "leadership was not handed on"];
 const HTTPS: u16 = 8443;
 const HTTP: u16 = 8090;
 
@@ -167,5 +166,5 @@ async fn services_share_a_port_and_a_new_certificate_ends_no_connection() -> Res
         wait::expect(connected.is_err(), || "still listened on".to_owned())
     })
     .await?;
-    cluster.finish(ALLOWED).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }

@@ -19,7 +19,7 @@ use skein_tests::{
     deployment::{Deployment, Flags},
     http, tools,
     traffic::{Shape, Traffic},
-    wait,
+    wait, warnings,
     watch::{Watcher, is_ready},
 };
 use tempfile::TempDir;
@@ -28,8 +28,6 @@ use tokio::process::Command;
 const LIMIT: Duration = Duration::from_secs(40);
 /// Masters need 10 s to notice a node that is silent, so what happens within this time has another cause.
 const AT_ONCE: Duration = Duration::from_secs(5);
-/// Warnings that masters log while they are stopped one by one.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 const SECRETS: &str = "services:
   web:
     image: skein-sample:v1
@@ -187,7 +185,7 @@ async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
         wait::expect(left.is_empty(), || format!("{left:?}"))
     })
     .await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 /// Returns the lines of all audit logs with this user.
@@ -237,7 +235,7 @@ async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
     .await?;
     cluster.skein_as("dana", &["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -252,7 +250,7 @@ async fn a_locked_master_leaves_no_core_dump() -> Result<()> {
     .await?;
     let status = cluster.masters[0].process.crash().await?;
     ensure!(status.signal().is_some() && !status.core_dumped(), "{status}");
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 /// Runs a program in the folder of the cluster, with this token in its environment.
@@ -357,7 +355,7 @@ async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<()> 
     fs::remove_file(cluster.folder().join("enough"))?;
     let refused = run(&cluster, &python, &words, "skt_invented").await?;
     ensure!(text(&refused).contains("UNAUTHENTICATED"), "{}", text(&refused));
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -411,7 +409,7 @@ async fn killed_processes_return_but_a_removed_node_needs_a_new_token() -> Resul
     cluster.ready("app_web", 2, LIMIT).await?;
     cluster.skein(&["stack", "rm", "app"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(&[ENDING, &["this master cannot be worked with"]].concat()).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::REFUSED_AGENT]).await
 }
 
 /// Returns how often the log of the second agent says that masters refuse it.

@@ -11,15 +11,13 @@ use skein_tests::{
     deployment::{Deployment, Flags, show_instances},
     http,
     traffic::{Shape, Traffic},
-    wait,
+    wait, warnings,
     watch::{Watcher, is_ready},
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
 const SERVICES: [(&str, usize); 5] =
     [("shop_edge", 3), ("shop_catalogue", 2), ("shop_orders", 2), ("shop_store", 1), ("shop_watcher", 3)];
-/// Warnings that masters log while they are stopped one by one.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 const EDGE: &str = "shop_edge";
 
 async fn runs(cluster: &Deployment, service: &str, image: &str, nodes: &[&str]) -> Result<()> {
@@ -110,5 +108,5 @@ async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
 
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }

@@ -14,7 +14,7 @@ use skein_tests::{
     http, process,
     spec::service,
     traffic::{Shape, Traffic},
-    wait,
+    wait, warnings,
     writer::{LAST_WRITES, Writer},
 };
 
@@ -22,8 +22,6 @@ const LIMIT: Duration = Duration::from_secs(40);
 const PORT: u16 = 8092;
 const SHAPE: Shape = Shape { kept: 4, per_second: 100, fresh_per_second: 20 };
 const KEY: &str = "cluster.key";
-/// Warnings that are correct while masters restart.
-const RESTARTS: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 /// Starts a service with a published port, and clients that send requests to it on every node.
 async fn serve(cluster: &Deployment) -> Result<Traffic> {
@@ -109,5 +107,5 @@ async fn a_cluster_is_secured_and_gets_another_key_under_traffic() -> Result<()>
 
     cluster.client.delete("web").await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(RESTARTS).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }

@@ -7,7 +7,7 @@ use std::{fs, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, Flags},
-    wait,
+    wait, warnings,
 };
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -30,8 +30,6 @@ const READER: &str = "services:
 volumes:
   copy: { external: true, name: shop_copy }
 ";
-/// Warnings that masters log while they are stopped one by one.
-const ENDING: &[&str] = &["master unreachable", "leadership was not handed on"];
 
 /// Writes a file into the volume, as a user would.
 async fn write(cluster: &Deployment, text: &str) -> Result<()> {
@@ -116,5 +114,5 @@ async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
     cluster.skein(&["stack", "rm", "shop"]).await?;
     // The command does not wait for the container of an instance that was replaced while its node was down.
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(ENDING).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
