@@ -5,12 +5,9 @@
 
 use std::{cell::RefCell, collections::BTreeMap, io, path::PathBuf, rc::Rc};
 
-use crate::{
-    api::Api,
-    failure::Failure,
-    output::{self, Format, Row},
-    terminal::Terminal,
-};
+use skein_output::{self as output, Format, Row};
+
+use crate::{api::Api, failure::Failure, terminal::Terminal};
 
 pub struct App {
     pub api: Api,

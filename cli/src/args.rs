@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser};
 use clap_complete::ArgValueCompleter;
+use skein_output::Format;
 
-use crate::{command::Command, completion, output::Format};
+use crate::{command::Command, completion};
 
 /// The text that `skein` prints without arguments.
 pub const OVERVIEW: &str = "\
@@ -110,6 +111,8 @@ pub struct Global {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
+    use clap::error::ErrorKind;
+    use skein_sources::commands::{self, ShownCommand};
 
     use super::*;
 
@@ -137,6 +140,25 @@ mod tests {
             }
             open.extend(command.get_subcommands().cloned());
         }
+    }
+
+    #[test]
+    fn commands_in_documents_can_be_typed() {
+        let refusal = |shown: &ShownCommand| {
+            let error = match shown.is_complete {
+                true => Cli::try_parse_from(&shown.words).err()?,
+                // In `--to N`, the N is a placeholder for a value.
+                false => Cli::try_parse_from(shown.with_help()).err().filter(|error| {
+                    !matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue)
+                })?,
+            };
+            let text = error.to_string();
+            text.starts_with("error").then(|| shown.refused_with(&text))
+        };
+        let commands = commands::of_program("skein");
+        assert!(commands.len() > 150, "only {} commands were found", commands.len());
+        let refused: Vec<String> = commands.iter().filter_map(refusal).collect();
+        assert!(refused.is_empty(), "{}", refused.join("\n"));
     }
 
     /// Compares the help texts with the reviewed ones in `help.txt`; `BLESS=1` rewrites that file.

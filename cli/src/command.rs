@@ -42,11 +42,12 @@ pub mod volume;
 
 use std::time::Duration;
 
+use skein_compose::suggest;
+
 use crate::{
     app::App,
     failure::Failure,
     names::{self, Kind},
-    suggest,
 };
 
 /// Time limit for fetching the names. After it the failure is shown without a suggestion.

@@ -3,14 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use skein_common::constraint::ROLE_LABEL;
+use skein_compose::{self as compose, Roles, Source, Stack, encoding};
 use skein_proto::v1::Node;
 
-use crate::{
-    app::App,
-    compose::{self, Roles, Source, Stack, encoding},
-    failure::Failure,
-    files,
-};
+use crate::{app::App, failure::Failure, files};
 
 /// Reads and merges the files, and prints their warnings.
 ///

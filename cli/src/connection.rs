@@ -64,6 +64,7 @@ impl Access {
     }
 
     /// Whether calls over the network carry a token.
+    #[cfg(test)]
     pub const fn has_token(&self) -> bool {
         self.bearer.0.is_some()
     }

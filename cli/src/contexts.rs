@@ -15,14 +15,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_common::{Timestamp, access::Digest};
+use skein_compose::suggest;
+use skein_output::{Column, Row, column};
 
-use crate::{
-    failure::Failure,
-    files,
-    masters::parse_address,
-    output::{Column, Row, column},
-    suggest,
-};
+use crate::{failure::Failure, files, masters::parse_address};
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -6,18 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use skein_output::{
+    instance::{NOT_READY, is_over, is_ready, is_wanted, message, phase},
+    service::rollout,
+    text::{self, with_reason},
+};
 use skein_proto::v1::{
     Instance, JobPhase, JobRun, LocalVolume, Phase, RolloutPhase, Service, service_spec::Mode,
 };
 
-use crate::{
-    failure::{Obstacle, Unreached},
-    output::{
-        instance::{NOT_READY, is_over, is_ready, is_wanted, message, phase},
-        service::rollout,
-        text::{self, with_reason},
-    },
-};
+use crate::failure::{Obstacle, Unreached};
 
 /// The progress of one goal.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 use std::{fmt, io, time::Duration};
 
 use serde_json::{Value, json};
+use skein_compose::Diagnostic;
+use skein_output::text::exact_duration;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-
-use crate::{compose::Diagnostic, output::text::exact_duration};
 
 pub const EXIT_FAILED: u8 = 1;
 pub const EXIT_NOT_CONVERGED: u8 = 2;

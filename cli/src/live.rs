@@ -5,13 +5,12 @@
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
+use skein_output::{self as output, Format, Row, table, text, text::shorten};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
     failure::Failure,
-    output::text::shorten,
-    output::{self, Format, Row, table, text},
     watch::{Instances, Nodes, Services, Subject, Watch},
 };
 

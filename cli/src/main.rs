@@ -1,4 +1,31 @@
-//! The process that runs [`skein_cli::run`].
+//! The `skein` command.
+//!
+//! Invariant: this crate reaches a cluster only through the public API.
+//! Deliberately not here: Compose files (`cli/compose`), tables and JSON (`cli/output`), replays (`cli/simulate`).
+
+mod api;
+mod app;
+mod args;
+mod command;
+mod completion;
+mod compose_files;
+mod connection;
+mod contexts;
+mod convergence;
+mod difference;
+mod docker;
+mod failure;
+mod files;
+mod formation;
+mod live;
+mod masters;
+mod names;
+mod progress;
+mod run;
+mod swarm;
+mod target;
+mod terminal;
+mod watch;
 
 use std::{
     env,
@@ -7,10 +34,11 @@ use std::{
 };
 
 use clap::CommandFactory as _;
-use skein_cli::{World, args::Cli, terminal::Terminal};
+
+use crate::{args::Cli, run::World};
 
 fn main() -> ExitCode {
-    skein_cli::completion::answer_shell(Cli::command);
+    completion::answer_shell(Cli::command);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -31,7 +59,7 @@ fn main() -> ExitCode {
             std::future::pending::<()>().await;
         }
     };
-    let code = runtime.block_on(skein_cli::run(env::args_os(), world, Terminal::of_process, interrupt));
+    let code = runtime.block_on(run::run(env::args_os().collect(), world, interrupt));
     // Calls that are still open must not delay the exit.
     runtime.shutdown_background();
     ExitCode::from(code)

@@ -13,6 +13,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use skein_output::text::exact_duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status, transport::Endpoint};
 use tonic_types::StatusExt as _;
@@ -20,7 +21,6 @@ use tonic_types::StatusExt as _;
 use crate::{
     connection::{Access, Connection, expects_encryption, is_socket, last_source},
     failure::{Attempt, Failure, Refusal},
-    output::text::exact_duration,
 };
 
 pub const DEFAULT_PORT: u16 = 7070;

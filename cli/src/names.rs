@@ -1,14 +1,12 @@
 //! Lists the names of objects in the cluster, for suggestions and shell completion.
 
-use crate::{
-    api::Api,
-    compose::STACK_LABEL,
-    failure::Failure,
-    output::{
-        node,
-        service::{self, StackSummary, is_run},
-    },
+use skein_compose::STACK_LABEL;
+use skein_output::{
+    node,
+    service::{self, StackSummary, is_run},
 };
+
+use crate::{api::Api, failure::Failure};
 
 /// The kind of object that a name belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
+use skein_output::{
+    self as output, Format,
+    instance::{is_over, is_wanted},
+    service::name,
+    text::shorten,
+};
 use skein_proto::v1::{Instance, Service};
 use tokio::time::{Instant, sleep_until};
 
@@ -13,12 +19,6 @@ use crate::{
     app::App,
     convergence::{GoalStatus, of_drained, of_removed, of_running},
     failure::{Failure, Obstacle, Unreached},
-    output::text::shorten,
-    output::{
-        self, Format,
-        instance::{is_over, is_wanted},
-        service::name,
-    },
     watch::{Instances, News, Watch},
 };
 

@@ -27,20 +27,14 @@ pub struct World {
 }
 
 /// Runs one command line and returns its exit code. `interrupt` ends it early.
-pub async fn run(
-    arguments: impl IntoIterator<Item = OsString>,
-    world: World,
-    terminal: impl FnOnce(bool) -> Terminal,
-    interrupt: impl Future<Output = ()>,
-) -> u8 {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+pub async fn run(arguments: Vec<OsString>, world: World, interrupt: impl Future<Output = ()>) -> u8 {
     let mut cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
-        Err(error) => return explain(&error, &arguments, &terminal(false)),
+        Err(error) => return explain(&error, &arguments, &Terminal::new(false)),
     };
     (cli.global.master, cli.global.context) =
         target::named(cli.global.master, cli.global.context, &world.environment);
-    let terminal = terminal(cli.global.quiet);
+    let terminal = Terminal::new(cli.global.quiet);
     let Some(command) = cli.command else {
         return finish(terminal.print_line(OVERVIEW).map_err(Failure::from), &terminal);
     };

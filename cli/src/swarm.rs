@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value as Json, json};
+use skein_compose::foreign_labels;
 
 use self::json::{Section, text};
-use crate::compose::foreign_labels;
 
 /// The label with which `docker stack deploy` marks everything of a stack.
 const NAMESPACE: &str = "com.docker.stack.namespace";

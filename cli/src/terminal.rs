@@ -2,19 +2,13 @@
 //!
 //! Invariant: no other code prints. Control sequences are written to terminals only.
 
-use std::{
-    cell::RefCell,
-    io::{self, IsTerminal as _, Write},
-};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use rustix::io::Errno;
+use skein_output::{self as output, Format, Row, text};
 use tokio::{io::Interest, net::unix::pipe};
 
-use crate::output::{self, Format, Row, text};
-
 pub struct Terminal {
-    out: RefCell<Box<dyn Write>>,
-    err: RefCell<Box<dyn Write>>,
     pub out_is_terminal: bool,
     pub err_is_terminal: bool,
     /// Width in columns, if it is a terminal.
@@ -22,36 +16,17 @@ pub struct Terminal {
     pub height: Option<usize>,
     /// Whether only results and failures are written.
     pub quiet: bool,
-    /// Whether these are the standard streams of the process.
-    pub is_standard: bool,
 }
 
 impl Terminal {
-    pub fn of_process(quiet: bool) -> Self {
+    pub fn new(quiet: bool) -> Self {
         let size = terminal_size::terminal_size();
         Self {
-            out: RefCell::new(Box::new(io::stdout())),
-            err: RefCell::new(Box::new(io::stderr())),
             out_is_terminal: io::stdout().is_terminal(),
             err_is_terminal: io::stderr().is_terminal(),
             width: size.map(|(width, _)| usize::from(width.0)),
             height: size.map(|(_, height)| usize::from(height.0)),
             quiet,
-            is_standard: true,
-        }
-    }
-
-    /// Creates a terminal that writes to these two writers, for output that is not a terminal.
-    pub fn into_writers(out: Box<dyn Write>, err: Box<dyn Write>, quiet: bool) -> Self {
-        Self {
-            out: RefCell::new(out),
-            err: RefCell::new(err),
-            out_is_terminal: false,
-            err_is_terminal: false,
-            width: None,
-            height: None,
-            quiet,
-            is_standard: false,
         }
     }
 
@@ -68,7 +43,7 @@ impl Terminal {
     /// # Errors
     /// When standard output is closed or full.
     pub fn print_bytes(&self, bytes: &[u8]) -> io::Result<()> {
-        let mut out = self.out.borrow_mut();
+        let mut out = io::stdout().lock();
         out.write_all(bytes)?;
         out.flush()
     }
@@ -90,16 +65,13 @@ impl Terminal {
     /// Returns once the reader of standard output has gone away, as `head` does. Never returns for a terminal or a
     /// file.
     pub async fn closed(&self) {
-        if self.is_standard {
-            // The pipe is opened a second time, because polling needs non-blocking mode, and that must not be set on
-            // the standard output that the shell shares. Opening fails for anything that is not a pipe.
-            match pipe::OpenOptions::new().open_sender("/dev/stdout") {
-                Ok(out) if out.ready(Interest::ERROR).await.is_ok() => return,
-                Err(error) if error.raw_os_error() == Some(Errno::NXIO.raw_os_error()) => return,
-                Ok(_) | Err(_) => {}
-            }
+        // The pipe is opened a second time, because polling needs non-blocking mode, and that must not be set on the
+        // standard output that the shell shares. Opening fails for anything that is not a pipe.
+        match pipe::OpenOptions::new().open_sender("/dev/stdout") {
+            Ok(out) if out.ready(Interest::ERROR).await.is_ok() => {}
+            Err(error) if error.raw_os_error() == Some(Errno::NXIO.raw_os_error()) => {}
+            Ok(_) | Err(_) => std::future::pending().await,
         }
-        std::future::pending::<()>().await;
     }
 
     /// Writes progress and hints, unless `quiet` is set. A closed standard error is ignored.
@@ -111,20 +83,11 @@ impl Terminal {
 
     /// Writes a failure or a warning.
     pub fn say(&self, text: &str) {
-        let mut err = self.err.borrow_mut();
-        let _ = writeln!(err, "{text}");
-        let _ = err.flush();
+        self.say_raw(&format!("{text}\n"));
     }
 
     /// Writes text to standard error unchanged.
     pub fn say_raw(&self, text: &str) {
-        self.say_bytes(text.as_bytes());
-    }
-
-    /// Like [`Terminal::say_raw`], for bytes that may not be valid text.
-    pub fn say_bytes(&self, bytes: &[u8]) {
-        let mut err = self.err.borrow_mut();
-        let _ = err.write_all(bytes);
-        let _ = err.flush();
+        let _ = io::stderr().write_all(text.as_bytes());
     }
 }

@@ -12,8 +12,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_cli::compose::{Input, Source, Stack, StackService, read};
 use skein_common::service::{Mode, MountKind, Publish, ServiceSpec};
+use skein_compose::{Input, Source, Stack, StackService, read};
 
 fn corpus() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus")

@@ -12,7 +12,7 @@ use std::{
 };
 
 use serde_json::{Map, Value, json};
-use skein_cli::compose::{Input, Source, read};
+use skein_compose::{Input, Source, read};
 
 /// A schema, from which example values are generated: one for each nested key and for each syntax.
 struct Schema(Value);

@@ -12,69 +12,14 @@ mod documents;
 mod modules;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// Folders and files that are not written by hand. In a worktree, `.git` is a file.
-const SKIPPED: &[&str] = &["target", ".git", ".demo", "vendor", "generated"];
+use skein_sources::{SourceFile, sources, workspace};
+
 /// Longer files are reported as a warning, and files above [`LONGEST_FILE_LINES`] as an error. Tests at the end do not
 /// count.
 const LONG_FILE_LINES: usize = 400;
 const LONGEST_FILE_LINES: usize = 700;
-
-struct SourceFile {
-    /// Path relative to the workspace, with `/` as the separator.
-    path: String,
-    text: String,
-}
-
-impl SourceFile {
-    fn is_rust(&self) -> bool {
-        self.path.ends_with(".rs")
-    }
-
-    /// Returns whether the file is under `tests/` of the workspace or of a crate. The sample is a service, not a test.
-    fn is_test(&self) -> bool {
-        let in_folder = self.path.starts_with("tests/") || self.path.contains("/tests/");
-        in_folder && !self.path.starts_with("tests/sample/src/")
-    }
-
-    /// Returns the text without the test module at its end.
-    fn without_tests(&self) -> &str {
-        self.text.split("\n#[cfg(test)]\nmod ").next().unwrap_or(&self.text)
-    }
-
-    /// Returns the test module at the end of the file.
-    fn tests(&self) -> &str {
-        self.text.split_once("\n#[cfg(test)]\nmod ").map_or("", |(_, tests)| tests)
-    }
-}
-
-fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the workspace's folder")
-}
-
-fn sources() -> Vec<SourceFile> {
-    let root = workspace();
-    let mut found = Vec::new();
-    let mut folders = vec![root.clone()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("a readable folder") {
-            let entry = entry.expect("a readable entry");
-            if SKIPPED.contains(&entry.file_name().to_string_lossy().as_ref()) {
-                continue;
-            }
-            if entry.file_type().expect("a type").is_dir() {
-                folders.push(entry.path());
-            } else if let Ok(text) = fs::read_to_string(entry.path()) {
-                let path = entry.path().strip_prefix(&root).expect("inside").to_string_lossy().into_owned();
-                found.push(SourceFile { path, text });
-            }
-        }
-    }
-    found.sort_by(|a, b| a.path.cmp(&b.path));
-    assert!(found.iter().any(SourceFile::is_rust), "no sources under {}", root.display());
-    found
-}
 
 /// Fails with all violations at once.
 fn check(rule: &str, breaches: impl IntoIterator<Item = String>) {

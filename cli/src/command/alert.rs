@@ -3,20 +3,18 @@
 use std::{path::PathBuf, time::Duration};
 
 use skein_common::alert::AlertConfig;
+use skein_compose::{
+    alerts::{self, AlertFile},
+    suggest,
+};
+use skein_output::{Format, pretty, text, yaml};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, AlertPhase},
 };
 
 use super::each;
-use crate::{
-    app::App,
-    compose::alerts::{self, AlertFile},
-    failure::Failure,
-    files,
-    output::{Format, pretty, text, yaml},
-    suggest,
-};
+use crate::{app::App, failure::Failure, files};
 
 /// List alerts, and manage their rules, receivers and silences
 #[derive(Debug, clap::Subcommand)]

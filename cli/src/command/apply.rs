@@ -11,16 +11,17 @@ use clap_complete::ArgValueCompleter;
 use skein_proto::v1::{ApplyResult, Service, ServiceSpec, service_spec::Mode};
 
 use files::Missing;
+use skein_compose::{Diagnostic, STACK_LABEL, Severity, Stack, StackService};
+use skein_output::{
+    service::{is_run, name},
+    text::printable,
+};
 
 use super::service::update::keep_restarts;
 use crate::{
     app::App,
-    completion,
-    compose::{Diagnostic, STACK_LABEL, Severity, Stack, StackService},
-    compose_files,
+    completion, compose_files,
     failure::Failure,
-    output::service::{is_run, name},
-    output::text::printable,
     progress::{self, Goal, WaitArgs},
 };
 

@@ -40,5 +40,5 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
         // The stream shows whether it is gone.
         let _gone = requests.send(request(Input::Resize(size))).await;
     }
-    exec::talk(app, requests, answers, process.stdin && !args.no_stdin, process.tty).await
+    exec::talk(requests, answers, process.stdin && !args.no_stdin, process.tty).await
 }

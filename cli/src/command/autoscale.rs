@@ -5,6 +5,11 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{
+    Column, Format, Row,
+    chart::{self, Bar},
+    column, json, pretty, text, wide, yaml,
+};
 use skein_proto::v1::{AutoscaleDecision, AutoscaleMode, AutoscaleStatus};
 
 use crate::{
@@ -12,11 +17,6 @@ use crate::{
     completion,
     failure::Failure,
     live::{self, Source},
-    output::{
-        Column, Format, Row,
-        chart::{self, Bar},
-        column, json, pretty, text, wide, yaml,
-    },
 };
 
 const MINUTE: Duration = Duration::from_mins(1);

@@ -13,15 +13,12 @@ use std::{
 use serde_json::json;
 use skein_master_backup::{Backup, BackupError, FileKey, Header};
 use skein_master_state::{ClusterState, invariant};
+use skein_output::{Format, pretty, text, yaml};
 use skein_proto::v1::RestoreTest;
 use skein_security::ClusterKey;
 use tokio::task::spawn_blocking;
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{Format, pretty, text, yaml},
-};
+use crate::{app::App, failure::Failure};
 
 /// Violated rules that are shown; the first ones tell enough.
 const SHOWN_RULES: usize = 10;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{Column, Format, Row, column, json, pretty, text, wide, yaml};
 use skein_proto::v1::{BalanceAlgorithm, EndpointBalance, LoadCounts, PortBalance, Protocol};
 
 use crate::{
@@ -12,7 +13,6 @@ use crate::{
     completion,
     failure::Failure,
     live::{self, Source},
-    output::{Column, Format, Row, column, json, pretty, text, wide, yaml},
 };
 
 /// Show how the load balancers distribute requests over the instances of services

@@ -10,16 +10,10 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{Column, Format, Row, column, json, text, wide};
 use skein_proto::v1::{AddMasterRequest, GetStatusRequest, GetStatusResponse, Member, MemberRole};
 
-use crate::{
-    api,
-    app::App,
-    completion,
-    connection::expects_encryption,
-    failure::Failure,
-    output::{Column, Format, Row, column, json, text, wide},
-};
+use crate::{api, app::App, completion, connection::expects_encryption, failure::Failure};
 
 /// A member that takes longer to answer is shown as unreachable.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use clap_complete::ArgValueCompleter;
+use skein_output::Format;
 
-use crate::{completion, contexts, failure::Failure, output::Format, target, terminal::Terminal};
+use crate::{completion, contexts, failure::Failure, target, terminal::Terminal};
 
 /// Name clusters, and choose the one that skein uses
 #[derive(Debug, clap::Subcommand)]

@@ -11,6 +11,7 @@ use std::{
     thread,
 };
 
+use skein_output::text;
 use skein_proto::v1::{ContainerPath, exec_start::ConnectTo};
 use tokio::{
     io::{empty, sink},
@@ -19,7 +20,7 @@ use tokio::{
 };
 
 use super::container_stream::ContainerStream;
-use crate::{app::App, failure::Failure, output::text};
+use crate::{app::App, failure::Failure};
 
 /// Copy files or folders between a container and this machine
 ///

@@ -1,13 +1,13 @@
 //! `skein events`: shows the events of the cluster.
 
 use clap_complete::ArgValueCompleter;
+use skein_output::{Format, Row, table, text};
 use skein_proto::v1::Event;
 
 use crate::{
     app::App,
     completion,
     failure::Failure,
-    output::{Format, Row, table, text},
     watch::{Events, News, Watch},
 };
 
@@ -87,7 +87,7 @@ impl<'a> Printer<'a> {
         let wide = self.app.format == Format::Wide;
         let line = match self.app.format {
             Format::Json => event.json().to_string() + "\n",
-            Format::Yaml => format!("---\n{}", crate::output::yaml::render(&event.json())),
+            Format::Yaml => format!("---\n{}", skein_output::yaml::render(&event.json())),
             Format::Name => event.name() + "\n",
             Format::Table | Format::Wide => {
                 let rows = table::rows(&[event], wide, text::now());

@@ -70,18 +70,17 @@ pub struct Args {
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     let start = start(app, &args)?;
     let (requests, answers) = connect(app, start).await?;
-    talk(app, requests, answers, args.interactive, args.tty).await
+    talk(requests, answers, args.interactive, args.tty).await
 }
 
 /// Connects this terminal, or these pipes, until the program in the container ends. Fails with its exit code.
 pub(super) async fn talk(
-    app: &App,
     requests: Requests,
     mut answers: Streaming<v1::ExecResponse>,
     interactive: bool,
     tty: bool,
 ) -> Result<(), Failure> {
-    let mut pipes = Pipes::open(&app.terminal, interactive);
+    let mut pipes = Pipes::open(interactive);
     // From here on, dropping this value restores the terminal, however the function returns.
     let raw = if tty && interactive { RawTerminal::enter()? } else { None };
     let credit = Semaphore::new(STDIN_WINDOW);

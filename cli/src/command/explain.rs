@@ -3,14 +3,10 @@
 use std::fmt::Write as _;
 
 use clap_complete::ArgValueCompleter;
+use skein_output::{Format, json, pretty, table, text, yaml};
 use skein_proto::v1::{ExplainResponse, Strategy};
 
-use crate::{
-    app::App,
-    completion,
-    failure::Failure,
-    output::{Format, json, pretty, table, text, yaml},
-};
+use crate::{app::App, completion, failure::Failure};
 
 /// Explain decisions of the scheduler
 #[derive(Debug, clap::Subcommand)]

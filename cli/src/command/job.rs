@@ -5,6 +5,11 @@ use std::cmp::Reverse;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{
+    Column, Row, column, json,
+    service::{is_run, name},
+    text, wide,
+};
 use skein_proto::v1::{JobPhase, JobRun, ScheduleControl, Service};
 
 use super::each;
@@ -13,11 +18,6 @@ use crate::{
     completion,
     failure::Failure,
     live::{self, Source},
-    output::{
-        Column, Row, column, json,
-        service::{is_run, name},
-        text, wide,
-    },
     progress::{self, Goal, WaitArgs},
 };
 

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use skein_output::{Format, access::rights};
 use skein_proto::v1::LoginResponse;
 use skein_security::{Purpose, TokenText};
 
@@ -14,7 +15,6 @@ use crate::{
     contexts::{self, Context},
     failure::Failure,
     masters::Masters,
-    output::{Format, access::rights},
     target::{self, PIN, Target},
     terminal::Terminal,
 };

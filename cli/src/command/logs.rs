@@ -10,11 +10,12 @@ use std::time::SystemTime;
 
 use clap_complete::ArgValueCompleter;
 use skein_common::InstanceId;
+use skein_output::service::name;
 use skein_proto::v1::{Service, stream_logs_request::Source};
 
 use self::reader::Reader;
 use super::job::order_of_runs;
-use crate::{app::App, completion, failure::Failure, output::service::name};
+use crate::{app::App, completion, failure::Failure};
 
 /// Show the output of the containers of a service or of one instance
 ///

@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
+use skein_output::{
+    Format,
+    chart::{self, Bar},
+    json, pretty, text, yaml,
+};
 use skein_proto::v1::{MetricCurve, QueryMetricsResponse};
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{
-        Format,
-        chart::{self, Bar},
-        json, pretty, text, yaml,
-    },
-};
+use crate::{app::App, failure::Failure};
 
 /// Query the metrics of the last hour
 ///

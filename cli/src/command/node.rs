@@ -3,6 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use clap_complete::ArgValueCompleter;
+use skein_output::node::name;
 use skein_proto::v1::{Availability, LocalVolume};
 
 use super::each;
@@ -11,7 +12,6 @@ use crate::{
     completion,
     failure::Failure,
     live::{self, Source},
-    output::node::name,
     progress::{self, Goal, WaitArgs},
 };
 

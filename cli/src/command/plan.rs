@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::{Value, json};
+use skein_compose::{Stack, StackService};
+use skein_output::{self as output, Format, service::name};
 use skein_proto::v1::{ApplyResult, PlannedChange, PlannedInstance, Service, ServiceSpec};
 
 use super::{
@@ -17,12 +19,9 @@ use super::{
 };
 use crate::{
     app::App,
-    completion,
-    compose::{Stack, StackService},
-    compose_files,
+    completion, compose_files,
     difference::{self, Difference},
     failure::Failure,
-    output::{self, Format, service::name},
 };
 
 /// Show what applying Compose files would change
@@ -282,10 +281,10 @@ fn lines(plan: &Plan, args: &Args) -> String {
     {
         text.push_str(&format!("{} {} would be {}\n", step.action.mark(), step.name, step.action.words()));
         for one in &step.instances {
-            text.push_str(&format!("{}\n", crate::output::text::printable(&instance(one))));
+            text.push_str(&format!("{}\n", skein_output::text::printable(&instance(one))));
         }
         for change in &step.changes {
-            text.push_str(&format!("    {}\n", crate::output::text::printable(&change.line())));
+            text.push_str(&format!("    {}\n", skein_output::text::printable(&change.line())));
         }
     }
     let count = |actions: &[Action]| steps.iter().filter(|step| actions.contains(&step.action)).count();

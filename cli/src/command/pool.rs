@@ -8,17 +8,12 @@ use std::{
 
 use clap_complete::ArgValueCompleter;
 use skein_common::pool::PoolSpec;
+use skein_compose::{self as compose, DEFAULT_HOLD};
+use skein_output::{Format, text};
 use skein_proto::v1;
 
 use super::each;
-use crate::{
-    app::App,
-    completion,
-    compose::{self, DEFAULT_HOLD},
-    failure::Failure,
-    files,
-    output::{Format, text},
-};
+use crate::{app::App, completion, failure::Failure, files};
 
 /// Manage node pools: a provider adds nodes when instances find no room, and deletes idle ones
 #[derive(Debug, clap::Subcommand)]

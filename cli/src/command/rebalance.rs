@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{Column, Format, Row, json};
 use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
 use tokio::time::{Instant, sleep_until};
 
@@ -12,7 +13,6 @@ use crate::{
     app::App,
     completion,
     failure::{Failure, Obstacle, Unreached},
-    output::{Column, Format, Row, json},
     progress::{self, WaitArgs},
 };
 

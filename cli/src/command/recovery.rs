@@ -2,13 +2,10 @@
 //!
 //! Deliberately not here: the restore itself (`skein-master restore`), and what becomes of each instance (the masters).
 
+use skein_output::{Format, text};
 use skein_proto::v1::{RecoveryAction, RecoveryFinding};
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{Format, text},
-};
+use crate::{app::App, failure::Failure};
 
 const NOT_OPEN: &str = "No recovery is open: the masters work as usual.";
 

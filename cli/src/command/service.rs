@@ -4,6 +4,10 @@ mod rollout;
 pub mod update;
 
 use clap_complete::ArgValueCompleter;
+use skein_output::{
+    Format, instance,
+    service::{is_run, name},
+};
 use skein_proto::v1::{Instance, Phase};
 
 use super::each;
@@ -12,10 +16,6 @@ use crate::{
     completion,
     failure::Failure,
     live::{self, Source},
-    output::{
-        Format, instance,
-        service::{is_run, name},
-    },
     progress::{self, Goal, WaitArgs},
 };
 

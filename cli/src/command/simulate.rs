@@ -8,15 +8,11 @@ mod placement;
 
 use std::path::Path;
 
+use skein_compose::encoding;
+use skein_output::{Format, pretty, yaml};
 use skein_simulate::TextFile;
 
-use crate::{
-    compose::encoding,
-    failure::Failure,
-    files,
-    output::{Format, pretty, yaml},
-    terminal::Terminal,
-};
+use crate::{failure::Failure, files, terminal::Terminal};
 
 /// Ten million rows with a time and a number take 300 MB.
 const MAX_BYTES: u64 = 1 << 30;

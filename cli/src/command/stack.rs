@@ -5,21 +5,20 @@ mod import;
 use std::path::PathBuf;
 
 use clap_complete::ArgValueCompleter;
+use skein_compose::STACK_LABEL;
+use skein_output::{
+    self as output, Format,
+    service::{StackSummary, is_run, name},
+};
 use skein_proto::v1::{Instance, Service};
 
 use super::apply;
 use crate::{
     app::App,
-    completion,
-    compose::STACK_LABEL,
-    compose_files, docker,
+    completion, compose_files, docker,
     failure::Failure,
     live::{self, Source},
     names::Kind,
-    output::{
-        self, Format,
-        service::{StackSummary, is_run, name},
-    },
     progress::{self, Goal, WaitArgs},
 };
 

@@ -7,19 +7,14 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use skein_common::Timestamp;
+use skein_output::{Format, text};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{CreateTokenRequest, CreateTokenResponse, TokenKind},
 };
 
 use super::each;
-use crate::{
-    app::App,
-    completion,
-    connection::is_socket,
-    failure::Failure,
-    output::{Format, text},
-};
+use crate::{app::App, completion, connection::is_socket, failure::Failure};
 
 /// Manage tokens: of programs, of logins, and of machines that join
 #[derive(Debug, clap::Subcommand)]

@@ -8,13 +8,13 @@ use std::{collections::HashMap, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use serde_json::json;
+use skein_output::{Format, Row, chart, text};
 
 use crate::{
     app::App,
     completion,
     failure::Failure,
     live::{self, Source},
-    output::{Format, Row, chart, text},
 };
 
 /// Width of a chart in characters, one per minute, so that a row fits into 80 columns.
@@ -129,7 +129,7 @@ async fn all(app: &App) -> Result<(), Failure> {
             "services": services.iter().map(Row::json).collect::<Vec<_>>(),
             "instances": instances.iter().map(Row::json).collect::<Vec<_>>(),
         });
-        return Ok(app.terminal.print(&crate::output::pretty(&value))?);
+        return Ok(app.terminal.print(&skein_output::pretty(&value))?);
     }
     let gap = if is_table(app) { "\n" } else { "" };
     app.print_list(&nodes)?;

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
+use skein_output::{Format, access::rights};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, CreateTokenRequest, TokenKind, User},
 };
 
 use super::{each, token::print_new};
-use crate::{app::App, completion, failure::Failure, output::Format, output::access::rights};
+use crate::{app::App, completion, failure::Failure};
 
 /// Manage the users of the cluster
 #[derive(Debug, clap::Subcommand)]

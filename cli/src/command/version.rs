@@ -1,12 +1,9 @@
 //! `skein version`: shows the versions of this program and of the masters.
 
 use serde_json::json;
+use skein_output::{Format, pretty, yaml};
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{Format, pretty, yaml},
-};
+use crate::{app::App, failure::Failure};
 
 /// Show the version of skein and of the master it reaches
 #[derive(Debug, clap::Args)]

@@ -5,6 +5,11 @@
 use std::time::SystemTime;
 
 use clap_complete::ArgValueCompleter;
+use skein_compose::suggest;
+use skein_output::{
+    text,
+    volume::{replica, short_id},
+};
 use skein_proto::{
     convert::duration_from_wire,
     v1::{
@@ -15,17 +20,7 @@ use skein_proto::{
 };
 
 use super::logs::parse_since;
-use crate::{
-    app::App,
-    completion,
-    failure::Failure,
-    output::{
-        text,
-        volume::{replica, short_id},
-    },
-    suggest,
-    terminal::Terminal,
-};
+use crate::{app::App, completion, failure::Failure, terminal::Terminal};
 
 /// List volumes, copy them, back them up and restore them
 ///

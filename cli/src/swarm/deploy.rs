@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
+use skein_compose::foreign_labels::Translation;
 
 use super::json::{Section, duration, items, number, size, text};
-use crate::compose::foreign_labels::Translation;
 
 pub(super) fn keys(spec: &Json, labels: BTreeMap<String, String>, translation: &Translation) -> Json {
     let template = &spec["TaskTemplate"];

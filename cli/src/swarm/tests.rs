@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use skein_common::service::ServiceSpec;
+use skein_compose::{self as compose, Input, Source};
 
 use super::*;
-use crate::compose::{self, Input, Source};
 
 /// Reads a Compose file as `skein stack deploy` does. Warnings are allowed.
 fn specs(text: &str, stack: &str) -> Vec<ServiceSpec> {
@@ -117,7 +117,7 @@ secrets:
 fn a_service_is_read_as_if_it_were_written_by_hand() {
     let config = json!({ "ID": "x", "Spec": { "Name": "shop_nginx", "Labels": {}, "Data": STANDARD.encode("root $x;") } });
     let stack = only(&[web(), config]);
-    let text = crate::output::yaml::render(&stack.document);
+    let text = skein_output::yaml::render(&stack.document);
     assert_eq!(specs(&text, "shop"), specs(AS_WRITTEN, "shop"), "{text}");
     assert_eq!(stack.notes, ["Swarm does not return the content of secrets: skein secret set shop_key FILE"]);
     for filled_in in ["restart_policy", "rollback_config", "monitor", "sha256", "com.docker", "traefik"] {
@@ -152,7 +152,7 @@ fn every_mode_has_its_words() {
         assert_eq!(deploy, expected);
         assert_eq!(restart.is_some(), labels == json!({}), "a job ends by itself");
         assert!(stack.name.is_empty());
-        specs(&crate::output::yaml::render(&stack.document), "x");
+        specs(&skein_output::yaml::render(&stack.document), "x");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Runs whole commands against fake masters, and checks the requests, the output and the exit codes.
+//! Runs the program `skein` against fake masters, and checks the requests, the output and the exit codes.
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
 
@@ -23,12 +23,12 @@ mod wait;
 
 use std::{
     collections::BTreeMap,
-    io::{self, Write},
     path::Path,
+    process::{Command, Stdio},
     sync::{Arc, Mutex},
 };
 
-use skein_cli::terminal::Terminal;
+use rustix::process::{Pid, Signal, kill_process};
 use skein_common::service::{ContainerSpec, Mode, ServiceSpec};
 use skein_proto::v1;
 
@@ -37,29 +37,9 @@ use crate::fake::World;
 /// The output and the exit code of a command.
 #[derive(Debug, PartialEq, Eq)]
 struct Ended {
-    code: u8,
+    code: i32,
     out: String,
     err: String,
-}
-
-#[derive(Clone, Default)]
-struct Paper(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Paper {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("no panic").extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Paper {
-    fn text(&self) -> String {
-        String::from_utf8_lossy(&self.0.lock().expect("no panic")).into_owned()
-    }
 }
 
 fn world() -> Arc<Mutex<World>> {
@@ -75,6 +55,7 @@ async fn skein_in(folder: &Path, masters: &[&str], line: &str, interrupt: impl F
     skein_with(BTreeMap::new(), folder, masters, line, interrupt).await
 }
 
+/// Runs `skein` with only these environment variables, and presses Ctrl-C when `interrupt` ends.
 async fn skein_with(
     environment: BTreeMap<String, String>,
     folder: &Path,
@@ -82,15 +63,34 @@ async fn skein_with(
     line: &str,
     interrupt: impl Future<Output = ()>,
 ) -> Ended {
-    let (out, err) = (Paper::default(), Paper::default());
-    let masters = masters.join(",");
-    let words = ["skein", "--master", &masters].into_iter().chain(line.split_whitespace());
-    let arguments: Vec<std::ffi::OsString> = words.map(Into::into).collect();
-    let world = skein_cli::World { environment, folder: folder.to_owned() };
-    let (paper_out, paper_err) = (out.clone(), err.clone());
-    let terminal = move |quiet| Terminal::into_writers(Box::new(paper_out), Box::new(paper_err), quiet);
-    let code = skein_cli::run(arguments, world, terminal, interrupt).await;
-    Ended { code, out: out.text(), err: err.text() }
+    let process = Command::new(env!("CARGO_BIN_EXE_skein"))
+        .args(["--master", &masters.join(",")])
+        .args(line.split_whitespace())
+        .env_clear()
+        .envs(environment)
+        .current_dir(folder)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("a program");
+    let pid = Pid::from_child(&process);
+    let mut ended = tokio::task::spawn_blocking(move || process.wait_with_output());
+    let ended = tokio::select! {
+        biased;
+        ended = &mut ended => ended,
+        () = interrupt => {
+            kill_process(pid, Signal::INT).expect("it still runs");
+            ended.await
+        }
+    };
+    let ended = ended.expect("no panic").expect("its output");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ended {
+        code: ended.status.code().expect("an exit code"),
+        out: text(&ended.stdout),
+        err: text(&ended.stderr),
+    }
 }
 
 /// Returns a service as masters do, with all defaults filled in.

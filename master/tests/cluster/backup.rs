@@ -1,13 +1,12 @@
 //! Backups: a cluster is restored from nothing with the commands of the manual, and the leader makes backups by schedule.
 
 use std::{
-    collections::BTreeMap,
     fs,
-    io::{self, Cursor},
+    io::Cursor,
     path::{Path, PathBuf},
+    process::Command,
 };
 
-use skein_cli::terminal::Terminal;
 use skein_common::Revision;
 use skein_master::{
     backup::BackupPlan,
@@ -87,15 +86,19 @@ impl Machine {
             assert!(restored.to_string().starts_with("m1 is now the only master"), "{restored}");
             return;
         }
-        let mut arguments = vec!["skein".to_owned(), "--master".to_owned()];
-        arguments.push(format!("unix:{}", self.path("m1.sock").display()));
-        arguments.extend(words.into_iter().skip(1));
-        let world = skein_cli::World { environment: BTreeMap::new(), folder: self.folder.path().to_owned() };
-        let terminal = |quiet| Terminal::into_writers(Box::new(io::sink()), Box::new(io::stderr()), quiet);
-        let arguments = arguments.into_iter().map(Into::into);
-        let code = skein_cli::run(arguments, world, terminal, std::future::pending()).await;
-        assert_eq!(code, 0, "{command}");
+        let mut skein = Command::new(skein_program());
+        skein.arg("--master").arg(format!("unix:{}", self.path("m1.sock").display())).args(&words[1..]);
+        skein.env_clear().current_dir(self.folder.path());
+        let ended = tokio::task::spawn_blocking(move || skein.output()).await.unwrap();
+        let ended = ended.expect("the program `skein`, which `make build` builds");
+        assert!(ended.status.success(), "{command}: {}", String::from_utf8_lossy(&ended.stderr));
     }
+}
+
+/// `make test` builds it before the tests.
+fn skein_program() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    test.parent().unwrap().with_file_name("skein")
 }
 
 /// Skein's commands in the shell blocks below a heading of the page about backups.

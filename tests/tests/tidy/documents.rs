@@ -1,8 +1,8 @@
 //! Checks the rules for documents: line length, valid links, commands that can be typed, examples that Skein accepts,
 //! and complete references.
 //!
-//! Commands are checked against the definitions in clap. Deliberately not here: the content of generated tables
-//! (`metrics.rs`, and the tests of the crates that own it).
+//! Commands are checked against the definitions in clap. Deliberately not here: those of `skein` (`cli/src/args.rs`),
+//! and the content of generated tables (`metrics.rs`, and the tests of the crates that own it).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,53 +10,22 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use clap::{Parser as _, error::ErrorKind};
-use skein_cli::{
-    args::Cli,
-    compose::{self, alerts::AlertFile},
-};
 use skein_common::alert::AlertRule;
+use skein_compose::{self as compose, alerts::AlertFile};
 use skein_master_metrics::alerting::default_rules;
+use skein_sources::{
+    commands::{self, ShownCommand},
+    markdown::{documents, parts},
+    sources, workspace,
+};
 
-use super::{SourceFile, check, sources, workspace};
+use super::check;
 
 /// Maximum length of a line. Rows of tables cannot be wrapped, so they are exempt, and link targets do not count.
 const LINE_CHARACTERS: usize = 100;
 const README_LINES: usize = 110;
 /// The blocks of this page are sections of a service, not whole files. `skein-cli` checks them.
 const SECTIONS_ONLY: &str = "docs/x-skein.md";
-
-/// A fenced code block, and its first line.
-struct Block {
-    language: String,
-    line: usize,
-    text: String,
-}
-
-fn documents() -> Vec<SourceFile> {
-    sources().into_iter().filter(|file| file.path.ends_with(".md")).collect()
-}
-
-/// Returns the code blocks of a document, and its other lines with their numbers.
-fn parts(text: &str) -> (Vec<Block>, Vec<(usize, &str)>) {
-    let (mut blocks, mut prose) = (Vec::new(), Vec::new());
-    let mut open: Option<Block> = None;
-    for (number, line) in (1..).zip(text.lines()) {
-        match (line.trim_start().strip_prefix("```"), open.take()) {
-            (Some(_), Some(block)) => blocks.push(block),
-            (Some(language), None) => {
-                open = Some(Block { language: language.to_owned(), line: number, text: String::new() });
-            }
-            (None, Some(mut block)) => {
-                block.text.push_str(line);
-                block.text.push('\n');
-                open = Some(block);
-            }
-            (None, None) => prose.push((number, line)),
-        }
-    }
-    (blocks, prose)
-}
 
 /// Returns every text between two marks.
 fn between<'a>(text: &'a str, begin: &str, end: &str) -> Vec<&'a str> {
@@ -158,82 +127,22 @@ fn pages_that_the_text_names_are_there() {
     check("name pages of the manual that exist", breaches);
 }
 
-/// Returns the simple commands in a shell text, without comments and redirections.
-fn commands(text: &str) -> Vec<Vec<String>> {
-    let mut found = Vec::new();
-    for line in text.replace("\\\n", " ").lines() {
-        // An operator in quotes is part of a word, so the text is split into words first.
-        let spaced = line.replace("&&", " && ").replace("; ", " ; ");
-        let words: Vec<String> = shlex::Shlex::new(&spaced).collect();
-        for command in words.split(|word| ["|", "&&", ";", "&"].contains(&word.as_str())) {
-            let is_redirection = |word: &String| word.starts_with(['>', '<']);
-            let command = command.iter().take_while(|word| !is_redirection(word));
-            found.push(command.skip_while(|word| is_assignment(word)).cloned().collect::<Vec<_>>());
-        }
-    }
-    found.retain(|command| !command.is_empty());
-    found
-}
-
-/// Returns whether the word is an assignment before a command, such as `TAG=v2`.
-fn is_assignment(word: &str) -> bool {
-    let name = word.split_once('=').map_or("", |(name, _)| name);
-    !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
-}
-
-/// Returns why a command cannot be typed like this. `whole` means that it is complete and not only mentioned, so all
-/// required arguments must be present.
-fn wrong(command: &[String], whole: bool) -> Option<String> {
-    // `...` stands for omitted arguments.
-    let asks_for_help = || command.iter().filter(|word| *word != "...").cloned().chain(["--help".to_owned()]);
-    let error = match command.first()?.as_str() {
-        "skein" if whole => Cli::try_parse_from(command).err().filter(clap::Error::use_stderr)?.to_string(),
-        "skein" => {
-            let error = Cli::try_parse_from(asks_for_help()).err()?;
-            // In `--to N`, the N is a placeholder for a value.
-            let is_form = matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue);
-            Some(error).filter(|error| error.use_stderr() && !is_form)?.to_string()
-        }
-        // These programs also read settings from other sources. With --help only the flags are checked.
-        "skein-master" => skein_master::config::Task::parse(asks_for_help()).err()?.to_string(),
-        "skein-agent" => skein_agent::config::Task::parse(asks_for_help()).err()?.to_string(),
-        _ => return None,
-    };
-    let first = error.lines().next().unwrap_or_default();
-    first.starts_with("error").then(|| first.to_owned())
-}
-
+/// These programs also read settings from other sources, so only their flags are checked.
 #[test]
-fn commands_in_documents_can_be_typed() {
+fn commands_of_masters_and_agents_can_be_typed() {
+    type Parse = fn(&ShownCommand) -> Option<String>;
+    let master: Parse = |shown| Some(skein_master::config::Task::parse(shown.with_help()).err()?.to_string());
+    let agent: Parse = |shown| Some(skein_agent::config::Task::parse(shown.with_help()).err()?.to_string());
     let mut breaches = Vec::new();
-    let mut count = 0;
-    let mut look = |place: String, text: &str, whole: bool| {
-        for command in commands(text) {
-            count += usize::from(command[0].starts_with("skein"));
-            if let Some(why) = wrong(&command, whole) {
-                breaches.push(format!("{place}: {}: {why}", command.join(" ")));
-            }
+    for (program, parse) in [("skein-master", master), ("skein-agent", agent)] {
+        let commands = commands::of_program(program);
+        assert!(commands.len() > 5, "only {} commands of {program} were found", commands.len());
+        for shown in commands {
+            let error = parse(&shown).filter(|text| text.starts_with("error"));
+            breaches.extend(error.map(|error| shown.refused_with(&error)));
         }
-    };
-    for file in documents() {
-        let (blocks, prose) = parts(&file.text);
-        for block in blocks.iter().filter(|block| block.language == "sh") {
-            look(format!("{}:{}", file.path, block.line), &block.text, true);
-        }
-        for (number, line) in prose {
-            let spans = line.split('`').skip(1).step_by(2);
-            for span in spans.filter(|span| span.starts_with("skein")) {
-                look(format!("{}:{number}", file.path), span, false);
-            }
-        }
-    }
-    for file in sources().iter().filter(|file| file.path.starts_with("examples/")) {
-        let comments = file.text.lines().filter_map(|line| line.strip_prefix("#   "));
-        let text: String = comments.map(|line| format!("{line}\n")).collect();
-        look(file.path.clone(), &text, true);
     }
     check("a command in a document names a command and flags that exist", breaches);
-    assert!(count > 150, "only {count} commands were found");
 }
 
 /// Returns the errors and warnings of Skein about the file.

@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{SourceFile, check, sources};
+use skein_sources::{SourceFile, sources};
+
+use super::check;
 
 /// Stands for the items that the root file of a crate defines itself: `lib.rs`, or `main.rs` if there is no library.
 const ROOT: &str = "the root file";

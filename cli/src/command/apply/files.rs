@@ -10,14 +10,11 @@ use skein_common::{
     config::{ConfigMount, ConfigSpec},
     service::ServiceSpec,
 };
+use skein_compose::{STACK_LABEL, Stack, StackFile};
 use skein_proto::v1;
 use tonic::Code;
 
-use crate::{
-    app::App,
-    compose::{STACK_LABEL, Stack, StackFile},
-    failure::Failure,
-};
+use crate::{app::App, failure::Failure};
 
 /// Configs and secrets of a stack that the cluster does not have yet.
 #[derive(Debug, Default)]

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_compose::suggest;
+use skein_output::{Column, Format, Row, column, json, text};
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},
     v1::{
@@ -15,12 +17,7 @@ use skein_proto::{
     },
 };
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{Column, Format, Row, column, json, text},
-    suggest,
-};
+use crate::{app::App, failure::Failure};
 
 /// Show or change the settings of the cluster
 ///

@@ -6,14 +6,11 @@
 
 use std::{
     io::{self, Read as _, Write},
-    rc::Rc,
     thread,
 };
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
-
-use crate::terminal::Terminal;
 
 const PIECE: usize = skein_proto::STDIN_PIECE;
 
@@ -26,27 +23,20 @@ pub(super) struct Pipes {
 pub(super) struct Input(Option<mpsc::Receiver<Bytes>>);
 
 /// Standard output and standard error.
-pub(super) enum Out {
-    Threads {
-        stdout: Writer,
-        stderr: Writer,
-    },
-    /// Output that does not go to the standard streams of the process.
-    Paper(Rc<Terminal>),
+pub(super) struct Out {
+    stdout: Writer,
+    stderr: Writer,
 }
 
-pub(super) struct Writer {
+struct Writer {
     pieces: mpsc::Sender<Bytes>,
     /// Receives the result of the thread, until it has been taken.
     ended: Option<oneshot::Receiver<io::Result<()>>>,
 }
 
 impl Pipes {
-    pub(super) fn open(terminal: &Rc<Terminal>, interactive: bool) -> Self {
-        let out = match terminal.is_standard {
-            true => Out::Threads { stdout: Writer::start(io::stdout()), stderr: Writer::start(io::stderr()) },
-            false => Out::Paper(Rc::clone(terminal)),
-        };
+    pub(super) fn open(interactive: bool) -> Self {
+        let out = Out { stdout: Writer::start(io::stdout()), stderr: Writer::start(io::stderr()) };
         Self { out, input: if interactive { Input::start() } else { Input(None) } }
     }
 }
@@ -121,30 +111,16 @@ impl Writer {
 
 impl Out {
     pub(super) async fn stdout(&mut self, piece: Bytes) -> io::Result<()> {
-        match self {
-            Self::Threads { stdout, .. } => stdout.write(piece).await,
-            Self::Paper(terminal) => terminal.print_bytes(&piece),
-        }
+        self.stdout.write(piece).await
     }
 
     pub(super) async fn stderr(&mut self, piece: Bytes) -> io::Result<()> {
-        match self {
-            Self::Threads { stderr, .. } => stderr.write(piece).await,
-            Self::Paper(terminal) => {
-                terminal.say_bytes(&piece);
-                Ok(())
-            }
-        }
+        self.stderr.write(piece).await
     }
 
     /// Returns once everything has been written.
     pub(super) async fn finish(&mut self) -> io::Result<()> {
-        match self {
-            Self::Threads { stdout, stderr } => {
-                let (out, err) = (stdout.finish().await, stderr.finish().await);
-                out.and(err)
-            }
-            Self::Paper(_) => Ok(()),
-        }
+        let (out, err) = (self.stdout.finish().await, self.stderr.finish().await);
+        out.and(err)
     }
 }

@@ -5,15 +5,11 @@
 
 use std::collections::HashMap;
 
+use skein_output::{self as output, Format, text, text::printable};
 use skein_proto::v1::{LogStream, StreamLogsResponse};
 
 use super::Args;
-use crate::{
-    app::App,
-    failure::Failure,
-    output::text::printable,
-    output::{self, Format, text},
-};
+use crate::{app::App, failure::Failure};
 
 /// Seconds and nanoseconds.
 pub type At = (i64, i32);

@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::SelectAll};
 use prost_types::Timestamp;
+use skein_output::{instance::phase, text::printable};
 use skein_proto::v1::{Instance, Phase, StreamLogsRequest, StreamLogsResponse, stream_logs_request::Source};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::Stream;
@@ -22,8 +23,6 @@ use crate::{
     app::App,
     failure::{Attempt, Failure},
     masters::{Repeat, Search},
-    output::instance::phase,
-    output::text::printable,
     watch::{Instances, News, Watch},
 };
 

@@ -3,13 +3,13 @@
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{Column, Row, column, json, service::name, wide};
 use skein_proto::v1::{RolloutControl, Service, ServiceGeneration, ServiceSpec};
 
 use crate::{
     app::App,
     completion, difference,
     failure::Failure,
-    output::{Column, Row, column, json, service::name, wide},
     progress::{self, Goal, WaitArgs},
 };
 

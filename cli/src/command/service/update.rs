@@ -6,6 +6,11 @@
 use std::time::{Duration, SystemTime};
 
 use clap_complete::ArgValueCompleter;
+use skein_compose::{
+    STACK_LABEL, Stack,
+    amount::{parse_bytes, parse_cpu_millis, parse_duration, parse_permille},
+};
+use skein_output::service::name;
 use skein_proto::{
     convert::duration_to_wire,
     v1::{
@@ -17,14 +22,8 @@ use skein_proto::{
 use crate::{
     app::App,
     command::each,
-    completion,
-    compose::{
-        STACK_LABEL, Stack,
-        amount::{parse_bytes, parse_cpu_millis, parse_duration, parse_permille},
-    },
-    docker,
+    completion, docker,
     failure::Failure,
-    output::service::name,
     progress::{self, Goal, WaitArgs},
 };
 

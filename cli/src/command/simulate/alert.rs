@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use skein_compose::alerts::AlertFile;
+use skein_output::Format;
 use skein_simulate::alert::{self, Recording, Span, figures, replay, table};
 
 use super::{Input, print};
-use crate::{compose::alerts::AlertFile, failure::Failure, output::Format, terminal::Terminal};
+use crate::{failure::Failure, terminal::Terminal};
 
 /// Replay a series through rules of alerts, and show when they would have fired
 ///

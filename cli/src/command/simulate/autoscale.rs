@@ -3,6 +3,8 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use skein_common::service::{AutoscaleMode, AutoscalePolicy};
+use skein_compose as compose;
+use skein_output::Format;
 use skein_simulate::autoscale::{
     chart, document,
     reference::{self, Reference},
@@ -12,7 +14,7 @@ use skein_simulate::autoscale::{
 };
 
 use super::{Input, print};
-use crate::{compose, failure::Failure, output::Format, terminal::Terminal};
+use crate::{failure::Failure, terminal::Terminal};
 
 /// Replay a demand through the autoscaler, and show what it would have cost and missed
 ///

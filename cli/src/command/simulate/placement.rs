@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use skein_common::placement::Strategy;
+use skein_output::Format;
 use skein_simulate::placement::{MAX_INSTANCES, Protocol, Replay, Trace, figures, table};
 
 use super::{Input, print};
-use crate::{failure::Failure, output::Format, terminal::Terminal};
+use crate::{failure::Failure, terminal::Terminal};
 
 /// Place instances of a trace on nodes of a trace, and show how well they fill them
 ///

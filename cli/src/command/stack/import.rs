@@ -10,12 +10,12 @@ use std::{
 };
 
 use serde_json::Value as Json;
+use skein_output::yaml;
 
 use crate::{
     app::App,
     failure::Failure,
     files::{self, MAX_TEXT_BYTES},
-    output::yaml,
     swarm::{self, SwarmStack},
 };
 

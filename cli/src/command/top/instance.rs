@@ -4,13 +4,10 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{Column, Row, column, json, text, wide};
 use skein_proto::v1::{Instance, InstanceUsage};
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{Column, Row, column, json, text, wide},
-};
+use crate::{app::App, failure::Failure};
 
 /// A sample, with the names of its instance and node.
 pub struct InstanceRow {

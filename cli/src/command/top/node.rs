@@ -2,13 +2,10 @@
 
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{Column, Row, column, json, text, wide};
 use skein_proto::v1::NodeUsage;
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{Column, Row, column, json, text, wide},
-};
+use crate::{app::App, failure::Failure};
 
 /// A sample, and the CPU usage of the last minutes.
 pub struct NodeRow {

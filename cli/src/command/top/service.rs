@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 use skein_common::Timestamp;
+use skein_output::{Column, Row, column, json, text, wide};
 use skein_proto::v1::ServiceUsage;
 
-use crate::{
-    app::App,
-    failure::Failure,
-    output::{Column, Row, column, json, text, wide},
-};
+use crate::{app::App, failure::Failure};
 
 /// Resource usage and requests of a service.
 pub struct ServiceRow {

@@ -1,0 +1,39 @@
+//! Separates the code blocks of documents from their prose.
+
+use crate::{SourceFile, sources};
+
+/// A fenced code block, and its first line.
+#[derive(Debug)]
+pub struct Block {
+    pub language: String,
+    pub line: usize,
+    pub text: String,
+}
+
+/// Returns the Markdown files.
+#[must_use]
+pub fn documents() -> Vec<SourceFile> {
+    sources().into_iter().filter(|file| file.path.ends_with(".md")).collect()
+}
+
+/// Returns the code blocks of a document, and its other lines with their numbers.
+#[must_use]
+pub fn parts(text: &str) -> (Vec<Block>, Vec<(usize, &str)>) {
+    let (mut blocks, mut prose) = (Vec::new(), Vec::new());
+    let mut open: Option<Block> = None;
+    for (number, line) in (1..).zip(text.lines()) {
+        match (line.trim_start().strip_prefix("```"), open.take()) {
+            (Some(_), Some(block)) => blocks.push(block),
+            (Some(language), None) => {
+                open = Some(Block { language: language.to_owned(), line: number, text: String::new() });
+            }
+            (None, Some(mut block)) => {
+                block.text.push_str(line);
+                block.text.push('\n');
+                open = Some(block);
+            }
+            (None, None) => prose.push((number, line)),
+        }
+    }
+    (blocks, prose)
+}
