@@ -20,7 +20,7 @@ use super::{
         Fate::{Read, Refused},
         Keys,
     },
-    write_yaml::put_unless_empty,
+    print::put_unless_empty,
     yaml::{self, Dialect, Node, Value},
 };
 
@@ -407,7 +407,6 @@ fn print_email(email: &EmailTarget) -> Map<String, Json> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::write_yaml;
 
     const EXAMPLE: &str = include_str!("../../../examples/alerts.yaml");
 
@@ -416,7 +415,7 @@ mod tests {
         let file = AlertFile::read("alerts.yaml", EXAMPLE).unwrap();
         let config = &file.config;
         assert!(!config.rules.is_empty() && config.receivers.len() >= 4 && !config.inhibit.is_empty());
-        let printed = write_yaml::render(&print(config));
+        let printed = skein_output::yaml::render(&print(config));
         assert_eq!(AlertFile::read("printed", &printed).unwrap().config, *config, "{printed}");
     }
 

@@ -45,7 +45,6 @@ mod substitute_variables;
 pub mod suggest;
 mod variable_values;
 mod volumes;
-pub mod write_yaml;
 mod yaml;
 
 pub use autoscale::policy;
@@ -54,6 +53,7 @@ pub use diagnostic::{Diagnostic, Position, Severity};
 pub use input::{Input, Source};
 pub use origin::{Origin, Origins};
 pub use pool::{DEFAULT_HOLD, pools};
+pub use print::put_unless_empty;
 pub use roles::Roles;
 pub use stack::{Stack, read};
 pub use stack_service::{Condition, Dependency, StackService};

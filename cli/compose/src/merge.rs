@@ -361,8 +361,10 @@ fn is_same(a: &Node, b: &Node) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use skein_output::yaml::render;
+
     use super::*;
-    use crate::{diagnostic::Report, print, write_yaml::render, yaml};
+    use crate::{diagnostic::Report, print, yaml};
 
     /// An earlier service, a later one, and the merged result.
     const RULES: &[(&str, &str, &str)] = &[

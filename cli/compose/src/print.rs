@@ -26,6 +26,20 @@ enum Kind {
     AsWritten,
 }
 
+/// Adds a key to a document, unless its value is null or empty.
+pub fn put_unless_empty(map: &mut Map<String, Json>, key: &str, value: Json) {
+    let is_empty = match &value {
+        Json::Null => true,
+        Json::String(text) => text.is_empty(),
+        Json::Array(items) => items.is_empty(),
+        Json::Object(entries) => entries.is_empty(),
+        Json::Bool(_) | Json::Number(_) => false,
+    };
+    if !is_empty {
+        map.insert(key.to_owned(), value);
+    }
+}
+
 /// Returns the whole file. The variables of each service are those that its containers receive.
 pub fn document(root: &Node, services: &[StackService]) -> Json {
     let mut document = value(root, &mut Vec::new());

@@ -22,8 +22,7 @@ pub mod service;
 pub mod table;
 pub mod text;
 pub mod volume;
-
-pub use skein_compose::write_yaml as yaml;
+pub mod yaml;
 
 use serde_json::Value;
 use skein_common::Timestamp;

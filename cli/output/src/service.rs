@@ -1,8 +1,7 @@
 //! Table rows for services and stacks.
 
 use serde_json::{Value, json};
-use skein_common::Timestamp;
-use skein_compose::STACK_LABEL;
+use skein_common::{Timestamp, service::STACK_LABEL};
 use skein_proto::v1::{
     JobPhase, Protocol, PublishMode, RolloutPhase, Service, ServiceSpec, ServiceStatus, service_spec::Mode,
 };

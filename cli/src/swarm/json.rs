@@ -1,7 +1,7 @@
 //! Reads values of Docker's API, and writes values of a Compose file.
 
 use serde_json::{Map, Value as Json};
-use skein_compose::write_yaml::put_unless_empty;
+use skein_compose::put_unless_empty;
 
 /// A map in which empty values are left out.
 #[derive(Debug, Default)]

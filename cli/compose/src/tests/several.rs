@@ -47,7 +47,7 @@ fn a_later_file_wins_however_it_says_a_variable() {
     let ports: Vec<_> =
         stack.services[0].spec.ports.iter().map(|port| (port.container_port, port.publish)).collect();
     assert_eq!(ports, [(8080, Publish::Ingress { port: Some(80) })]);
-    let again = read_as(None, &crate::write_yaml::render(&stack.document())).unwrap();
+    let again = read_as(None, &skein_output::yaml::render(&stack.document())).unwrap();
     assert_eq!(again.services[0].spec, stack.services[0].spec, "the order of the files is not lost");
 }
 
@@ -75,7 +75,7 @@ fn findings_name_the_file_they_are_in() {
 #[test]
 fn what_is_shown_reads_as_the_same() {
     let shown = stack(FULL).document();
-    let text = crate::write_yaml::render(&shown);
+    let text = skein_output::yaml::render(&shown);
     let again = read_as(None, &text).unwrap_or_else(|found| panic!("{text}\n{}", lines(&found)));
     let specs =
         |stack: Stack| stack.services.into_iter().map(|s| (s.key, s.spec)).collect::<BTreeMap<_, _>>();

@@ -3,7 +3,7 @@
 //! Invariant: any YAML 1.1 or 1.2 parser reads the same value back, because text that could be read as another type is
 //! quoted.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 pub fn render(value: &Value) -> String {
     let mut text = String::new();
@@ -78,20 +78,6 @@ fn scalar(text: &str) -> String {
         return text.to_owned();
     }
     Value::from(text).to_string()
-}
-
-/// Adds a key to a document, unless its value is null or empty.
-pub fn put_unless_empty(map: &mut Map<String, Value>, key: &str, value: Value) {
-    let is_empty = match &value {
-        Value::Null => true,
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        Value::Object(entries) => entries.is_empty(),
-        Value::Bool(_) | Value::Number(_) => false,
-    };
-    if !is_empty {
-        map.insert(key.to_owned(), value);
-    }
 }
 
 #[cfg(test)]
