@@ -1,10 +1,16 @@
-//! The protobuf codec of streams: that of tonic, with smaller buffers.
+//! The protobuf codec of streams: that of tonic, with smaller buffers and the decoder of unary calls.
 
 use std::marker::PhantomData;
 
-use prost::Message;
-use tonic::codec::{BufferSettings, Codec};
-use tonic_prost::{ProstDecoder, ProstEncoder};
+use prost::{
+    Message,
+    bytes::{Buf as _, Bytes},
+};
+use tonic::{
+    Status,
+    codec::{BufferSettings, Codec, DecodeBuf, Decoder},
+};
+use tonic_prost::ProstEncoder;
 
 /// Each call begins with two buffers, which grow when needed. Most messages are far below tonic's 8 KiB.
 const FIRST_BYTES: usize = 1024;
@@ -13,6 +19,13 @@ const GATHERED_BYTES: usize = 32 * 1024;
 
 pub fn buffers() -> BufferSettings {
     BufferSettings::new(FIRST_BYTES, GATHERED_BYTES)
+}
+
+/// Decodes a message of a unary call or a stream. prost's code is compiled once for each type of buffer, so both kinds
+/// of calls use the same type.
+pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    // gRPC prescribes INTERNAL for a message that cannot be read.
+    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
 pub struct SmallBuffers<Sent, Received>(PhantomData<(Sent, Received)>);
@@ -27,13 +40,29 @@ impl<Sent: Message + 'static, Received: Message + Default + 'static> Codec for S
     type Encode = Sent;
     type Decode = Received;
     type Encoder = ProstEncoder<Sent>;
-    type Decoder = ProstDecoder<Received>;
+    type Decoder = MessageDecoder<Received>;
 
     fn encoder(&mut self) -> Self::Encoder {
         ProstEncoder::new(buffers())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(buffers())
+        MessageDecoder(PhantomData)
+    }
+}
+
+pub struct MessageDecoder<M>(PhantomData<M>);
+
+impl<M: Message + Default> Decoder for MessageDecoder<M> {
+    type Item = M;
+    type Error = Status;
+
+    fn decode(&mut self, input: &mut DecodeBuf<'_>) -> Result<Option<M>, Status> {
+        // Despite its name, this splits the buffer and copies nothing.
+        decode(input.copy_to_bytes(input.remaining())).map(Some)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffers()
     }
 }

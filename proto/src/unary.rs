@@ -25,6 +25,8 @@ use tonic::{
     server::UnaryService,
 };
 
+use crate::codec::{buffers, decode};
+
 /// The codec for messages that are already encoded.
 struct Unchanged;
 
@@ -53,7 +55,7 @@ impl Encoder for Unchanged {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        crate::codec::buffers()
+        buffers()
     }
 }
 
@@ -66,13 +68,8 @@ impl Decoder for Unchanged {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        crate::codec::buffers()
+        buffers()
     }
-}
-
-/// gRPC prescribes INTERNAL for a message that cannot be read.
-fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
-    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Makes the call at `path`, such as `/skein.v1.NodeService/GetNode`, as a client.
