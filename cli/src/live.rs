@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
-use skein_output::{self as output, Format, Row, table, text, text::shorten};
+use skein_output::{self as output, Format, Row, table, text};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
@@ -134,7 +134,7 @@ impl Screen {
         let width = app.terminal.width.unwrap_or(80);
         let room = app.terminal.height.unwrap_or(24).saturating_sub(2).max(2);
         let full = output::render(items, app.format, text::now(), Some(width));
-        let lines: Vec<String> = full.lines().map(|line| shorten(line, width)).collect();
+        let lines: Vec<String> = full.lines().map(|line| text::shorten(line, width)).collect();
         let mut text = if self.drawn == 0 { String::new() } else { format!("\x1b[{}A\x1b[J", self.drawn) };
         for line in lines.iter().take(room) {
             text.push_str(line);

@@ -28,14 +28,13 @@ mod terminal;
 mod watch;
 
 use std::{
-    env,
     io::{self, Write as _},
     process::ExitCode,
 };
 
 use clap::CommandFactory as _;
 
-use crate::{args::Cli, run::World};
+use crate::args::Cli;
 
 fn main() -> ExitCode {
     completion::answer_shell(Cli::command);
@@ -46,20 +45,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let world = World {
-        // Compose files can only use variables that are valid text.
-        environment: env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-            .collect(),
-        folder: env::current_dir().unwrap_or_default(),
-    };
-    let interrupt = async {
-        // If the handler cannot be installed, Ctrl-C ends the process directly, which is also correct.
-        if tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    };
-    let code = runtime.block_on(run::run(env::args_os().collect(), world, interrupt));
+    let code = runtime.block_on(run::run());
     // Calls that are still open must not delay the exit.
     runtime.shutdown_background();
     ExitCode::from(code)

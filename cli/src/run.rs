@@ -1,6 +1,6 @@
 //! Runs one command line: parses it, connects to the masters if the command needs them, and reports a failure.
 
-use std::{collections::BTreeMap, ffi::OsString, path::PathBuf, rc::Rc};
+use std::{collections::BTreeMap, env, ffi::OsString, rc::Rc};
 
 use clap::{CommandFactory as _, Parser as _};
 
@@ -20,20 +20,19 @@ use crate::{
 /// The exit code that shells report for a command that Ctrl-C ended.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// The environment in which a command runs.
-pub struct World {
-    pub environment: BTreeMap<String, String>,
-    pub folder: PathBuf,
-}
-
-/// Runs one command line and returns its exit code. `interrupt` ends it early.
-pub async fn run(arguments: Vec<OsString>, world: World, interrupt: impl Future<Output = ()>) -> u8 {
+/// Runs the command line of this process and returns its exit code.
+pub async fn run() -> u8 {
+    let arguments: Vec<OsString> = env::args_os().collect();
+    // Compose files can only use variables that are valid text.
+    let environment: BTreeMap<String, String> = env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
     let mut cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
         Err(error) => return explain(&error, &arguments, &Terminal::new(false)),
     };
     (cli.global.master, cli.global.context) =
-        target::named(cli.global.master, cli.global.context, &world.environment);
+        target::named(cli.global.master, cli.global.context, &environment);
     let terminal = Terminal::new(cli.global.quiet);
     let Some(command) = cli.command else {
         return finish(terminal.print_line(OVERVIEW).map_err(Failure::from), &terminal);
@@ -45,32 +44,32 @@ pub async fn run(arguments: Vec<OsString>, world: World, interrupt: impl Future<
             finish(simulate::run(&terminal, cli.global.output, &command), &terminal)
         }
         Command::Context(command) => {
-            let path = contexts::path(&world.environment);
+            let path = contexts::path(&environment);
             finish(context::run(&terminal, cli.global.output, &path, command), &terminal)
         }
         Command::Logout(_) => {
-            let path = contexts::path(&world.environment);
+            let path = contexts::path(&environment);
             finish(login::log_out(&terminal, &path, cli.global.context.as_deref()), &terminal)
         }
         Command::Up(args) => {
             let ended = tokio::select! {
-                ended = up::up(&terminal, &world.environment, &args) => ended,
-                () = interrupt => return EXIT_INTERRUPTED,
+                ended = up::up(&terminal, &environment, &args) => ended,
+                () = ctrl_c() => return EXIT_INTERRUPTED,
             };
             finish(ended, &terminal)
         }
-        Command::Down(args) => finish(up::down(&terminal, &world.environment, &args).await, &terminal),
+        Command::Down(args) => finish(up::down(&terminal, &environment, &args).await, &terminal),
         command => {
             let terminal = Rc::new(terminal);
-            match connect(&cli.global, &command, world, &terminal) {
-                Ok(app) => with_cluster(&app, command, interrupt).await,
+            match connect(&cli.global, &command, environment, &terminal) {
+                Ok(app) => with_cluster(&app, command).await,
                 Err(failure) => finish(Err(failure), &terminal),
             }
         }
     }
 }
 
-async fn with_cluster(app: &App, command: Command, interrupt: impl Future<Output = ()>) -> u8 {
+async fn with_cluster(app: &App, command: Command) -> u8 {
     tokio::select! {
         result = Box::pin(command::run(app, command)) => {
             let result = match result {
@@ -81,7 +80,7 @@ async fn with_cluster(app: &App, command: Command, interrupt: impl Future<Output
             finish(result, &app.terminal)
         }
         failure = formation::is_missing(&app.api.masters) => finish(Err(failure), &app.terminal),
-        () = interrupt => {
+        () = ctrl_c() => {
             let note = app.interrupt_note();
             if note.is_empty() {
                 return EXIT_INTERRUPTED;
@@ -89,6 +88,13 @@ async fn with_cluster(app: &App, command: Command, interrupt: impl Future<Output
             app.terminal.say(&note);
             EXIT_NOT_CONVERGED
         }
+    }
+}
+
+async fn ctrl_c() {
+    // If the handler cannot be installed, Ctrl-C ends the process directly, which is also correct.
+    if tokio::signal::ctrl_c().await.is_err() {
+        std::future::pending::<()>().await;
     }
 }
 
@@ -126,19 +132,20 @@ fn finish(result: Result<(), Failure>, terminal: &Terminal) -> u8 {
 fn connect(
     global: &Global,
     command: &Command,
-    world: World,
+    environment: BTreeMap<String, String>,
     terminal: &Rc<Terminal>,
 ) -> Result<App, Failure> {
     let target = match command {
         Command::Login(args) => args.target()?,
         // A locked master answers only on its own socket.
         Command::Cluster(cluster::Command::Unlock(_)) if global.master.is_empty() => target::this_machine(),
-        _ => target::choose(&global.master, global.context.as_deref(), &world.environment)?,
+        _ => target::choose(&global.master, global.context.as_deref(), &environment)?,
     };
     let speaker = Rc::clone(terminal);
     let notice = Box::new(move |text: &str| speaker.note(&format!("skein: {text}")));
     let masters = Masters::new(target.addresses, target.access, global.timeout, notice);
     let api = Api::new(masters, global.stale);
     let context = global.context.clone();
-    Ok(App::new(api, Rc::clone(terminal), global.output, world.environment, world.folder, context))
+    let folder = env::current_dir().unwrap_or_default();
+    Ok(App::new(api, Rc::clone(terminal), global.output, environment, folder, context))
 }

@@ -5,7 +5,10 @@
 
 use std::collections::HashMap;
 
-use skein_output::{self as output, Format, text, text::printable};
+use skein_output::{
+    self as output, Format,
+    text::{self, printable},
+};
 use skein_proto::v1::{LogStream, StreamLogsResponse};
 
 use super::Args;
