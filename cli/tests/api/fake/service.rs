@@ -1,0 +1,169 @@
+//! The services of the fake masters.
+
+use skein_proto::v1::{self, service_service_server::ServiceService};
+use tonic::{Request, Response, Status};
+
+use super::{Answer, Fake, Words};
+
+#[tonic::async_trait]
+impl ServiceService for Fake {
+    type WatchServicesStream = Words<v1::WatchServicesResponse>;
+
+    async fn get_service(&self, request: Request<v1::GetServiceRequest>) -> Answer<v1::GetServiceResponse> {
+        let request = request.into_inner();
+        let service = self.call("get_service", &request.service)?.service(&request.service)?;
+        let read_time = self.world.lock().expect("no test panicked with the lock").read_time;
+        tokio::time::sleep(read_time).await; // polls: nothing, the time itself is the fault
+        Ok(Response::new(v1::GetServiceResponse { service: Some(service) }))
+    }
+
+    async fn list_services(
+        &self,
+        request: Request<v1::ListServicesRequest>,
+    ) -> Answer<v1::ListServicesResponse> {
+        let request = request.into_inner();
+        let world = self.call("list_services", &request.page_token)?;
+        let matches = |service: &&v1::Service| {
+            let labels = service.spec.clone().unwrap_or_default().labels;
+            request.labels.iter().all(|(k, v)| labels.get(k).is_some_and(|value| v.is_empty() || value == v))
+        };
+        let mut services: Vec<v1::Service> = world.services.values().filter(matches).cloned().collect();
+        services.sort_by(|a, b| a.id.cmp(&b.id));
+        // One item per page, so that every test of a list also tests paging.
+        let page: usize = request.page_token.parse().unwrap_or(0);
+        let next_page_token = if page + 1 < services.len() { (page + 1).to_string() } else { String::new() };
+        let services = services.into_iter().skip(page).take(1).collect();
+        Ok(Response::new(v1::ListServicesResponse { services, next_page_token, revision: 1 }))
+    }
+
+    async fn plan_services(
+        &self,
+        request: Request<v1::PlanServicesRequest>,
+    ) -> Answer<v1::PlanServicesResponse> {
+        let request = request.into_inner();
+        let world = self.call("plan_services", &request.plan_etag)?;
+        let known = request.specs.iter().filter(|spec| world.services.contains_key(&spec.name));
+        Ok(Response::new(v1::PlanServicesResponse {
+            etags: known.map(|spec| (spec.name.clone(), "3".to_owned())).collect(),
+            ..world.plan.clone()
+        }))
+    }
+
+    async fn apply_service(
+        &self,
+        request: Request<v1::ApplyServiceRequest>,
+    ) -> Answer<v1::ApplyServiceResponse> {
+        let request = request.into_inner();
+        let method = if request.validate_only { "validate_service" } else { "apply_service" };
+        let mut world = self.call(method, &request.request_id)?;
+        let spec = request.spec.unwrap_or_default();
+        let known = world.services.contains_key(&spec.name);
+        let service = v1::Service {
+            id: format!("id-{}", spec.name),
+            spec: Some(spec.clone()),
+            generation: 1,
+            ..Default::default()
+        };
+        if !request.validate_only {
+            world.applied_at.push((spec.name.clone(), request.etag));
+            world.services.insert(spec.name, service.clone());
+        }
+        let result = if known { v1::ApplyResult::Updated } else { v1::ApplyResult::Created };
+        let never = service.spec.iter().flat_map(|spec| &spec.placement).any(|p| !p.constraints.is_empty());
+        let warnings =
+            if never { vec!["spec.placement.constraints[0]: no node is it".to_owned()] } else { Vec::new() };
+        Ok(Response::new(v1::ApplyServiceResponse {
+            service: Some(service),
+            result: result.into(),
+            warnings,
+        }))
+    }
+
+    async fn scale_service(
+        &self,
+        request: Request<v1::ScaleServiceRequest>,
+    ) -> Answer<v1::ScaleServiceResponse> {
+        let request = request.into_inner();
+        let world = self.call("scale_service", &request.request_id)?;
+        let mut service = world.service(&request.service)?;
+        service.generation = world.scaled_generation.unwrap_or(service.generation);
+        Ok(Response::new(v1::ScaleServiceResponse { service: Some(service) }))
+    }
+
+    async fn delete_service(
+        &self,
+        request: Request<v1::DeleteServiceRequest>,
+    ) -> Answer<v1::DeleteServiceResponse> {
+        let request = request.into_inner();
+        let mut world = self.call("delete_service", &request.service)?;
+        let service = world.service(&request.service)?;
+        let name = service.spec.clone().unwrap_or_default().name;
+        world.services.remove(&name);
+        Ok(Response::new(v1::DeleteServiceResponse { service: Some(service) }))
+    }
+
+    async fn control_rollout(
+        &self,
+        request: Request<v1::ControlRolloutRequest>,
+    ) -> Answer<v1::ControlRolloutResponse> {
+        let request = request.into_inner();
+        let key =
+            format!("{} {} {}", request.service, request.control().as_str_name(), request.to_generation);
+        let service = self.call("control_rollout", key)?.service(&request.service)?;
+        Ok(Response::new(v1::ControlRolloutResponse { service: Some(service) }))
+    }
+
+    /// Returns the job itself as its run.
+    async fn run_job(&self, request: Request<v1::RunJobRequest>) -> Answer<v1::RunJobResponse> {
+        let name = request.into_inner().service;
+        let run = self.call("run_job", &name)?.service(&name)?;
+        Ok(Response::new(v1::RunJobResponse { run: Some(run) }))
+    }
+
+    async fn control_schedule(
+        &self,
+        request: Request<v1::ControlScheduleRequest>,
+    ) -> Answer<v1::ControlScheduleResponse> {
+        let request = request.into_inner();
+        let key = format!("{} {}", request.service, request.control().as_str_name());
+        let service = self.call("control_schedule", key)?.service(&request.service)?;
+        Ok(Response::new(v1::ControlScheduleResponse { service: Some(service) }))
+    }
+
+    async fn list_service_generations(
+        &self,
+        request: Request<v1::ListServiceGenerationsRequest>,
+    ) -> Answer<v1::ListServiceGenerationsResponse> {
+        let name = request.into_inner().service;
+        let world = self.call("list_service_generations", &name)?;
+        world.service(&name)?;
+        Ok(Response::new(v1::ListServiceGenerationsResponse { generations: world.generations.clone() }))
+    }
+
+    async fn create_service(
+        &self,
+        _: Request<v1::CreateServiceRequest>,
+    ) -> Answer<v1::CreateServiceResponse> {
+        Err(Status::unimplemented("create_service"))
+    }
+
+    async fn update_service(
+        &self,
+        request: Request<v1::UpdateServiceRequest>,
+    ) -> Answer<v1::UpdateServiceResponse> {
+        let request = request.into_inner();
+        let mut world = self.call("update_service", format!("{} etag {}", request.service, request.etag))?;
+        let mut service = world.service(&request.service)?;
+        let name = service.spec.clone().unwrap_or_default().name;
+        service.spec = request.spec;
+        world.services.insert(name, service.clone());
+        Ok(Response::new(v1::UpdateServiceResponse { service: Some(service), warnings: Vec::new() }))
+    }
+
+    async fn watch_services(
+        &self,
+        _: Request<v1::WatchServicesRequest>,
+    ) -> Answer<Self::WatchServicesStream> {
+        Err(Status::unimplemented("watch_services"))
+    }
+}
