@@ -63,6 +63,27 @@ async fn a_slow_master_is_not_asked_again_for_every_change() {
 }
 
 #[tokio::test]
+async fn a_watched_list_is_fetched_once_for_a_burst_of_changes() {
+    const CHANGES: u64 = 40;
+    let world = world();
+    add_service(&world, service("web", 1));
+    let a = serve("a", &world).await;
+    {
+        let mut script = vec![Ok(synced(1))];
+        script.extend((2..=CHANGES).map(|revision| Ok(changed(revision, instance("web", 1, Phase::Ready)))));
+        script.push(Err(status(Code::PermissionDenied, "DENIED", "the end of the script")));
+        let mut world = world.lock().unwrap();
+        world.instance_watches = VecDeque::from([script]);
+        // Longer than the pause between two fetches.
+        world.read_time = Duration::from_millis(250);
+    }
+    let ended = skein(&[&a], "service ps web --watch").await;
+    assert!(ended.err.contains("the end of the script"), "{}", ended.err);
+    let reads = world.lock().unwrap().keys("get_service").len();
+    assert!(reads < 10, "{reads} reads for {CHANGES} changes");
+}
+
+#[tokio::test]
 async fn a_compacted_watch_begins_anew() {
     let world = world();
     add_service(&world, service("web", 1));
