@@ -3,9 +3,10 @@
 //! Invariant: the measured binaries are in the same folder as this one. The build must have stripped and optimised
 //! them.
 
-use std::time::Duration;
+use std::{fs::File, time::Duration};
 
 use anyhow::{Context as _, Result};
+use rustix::fs::{Advice, fadvise};
 use tokio::time;
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::{
     deployment::{Deployment, Flags},
-    spec,
+    process, spec,
 };
 
 /// Time until memory that is needed only at startup has been released.
@@ -29,6 +30,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// # Errors
 /// When the cluster does not form.
 pub async fn measure(plan: &Plan) -> Result<Table> {
+    for program in ["skein-master", "skein-agent"] {
+        evict(program).with_context(|| format!("removing {program} from the page cache"))?;
+    }
     let mut skein = Deployment::start(3, 1, &Flags::default()).await?;
     let mut figures = [Unit::Megabytes; 3].map(Figure::new);
     for _ in 0..plan.rounds {
@@ -53,6 +57,15 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     table.add(what, memory, None, Some(Target::AtMost(2.0)));
     skein.abandon();
     Ok(table)
+}
+
+/// Removes a program from the page cache. With each page that a process uses, the kernel maps the cached pages around
+/// it. A program that was just built is cached completely, and would seem up to a third larger than after a reboot.
+fn evict(program: &str) -> Result<()> {
+    let file = File::open(process::binary(program)?)?;
+    // Only pages that are on the disk can be removed.
+    file.sync_all()?;
+    Ok(fadvise(&file, 0, None, Advice::DontNeed)?)
 }
 
 /// Returns the CPU of an agent that only monitors its containers, and its memory above `idle`.
