@@ -91,7 +91,7 @@ lint: ## Check the formatting and run clippy (and cargo-deny where installed)
 
 .PHONY: proto
 proto: ## Generate the code in proto/generated, after a change of a .proto file
-	$(CARGO) run --quiet $(LOCKED) -p skein-proto-generator
+	$(CARGO) run --quiet $(LOCKED) -p skein-proto-generator --example generate
 
 .PHONY: fmt
 fmt: ## Format the code
