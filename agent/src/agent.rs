@@ -1,9 +1,10 @@
-//! Assembles an agent from its parts: identity, worker, session, sampler, logs.
+//! Assembles an agent from its components: identity, worker, session, sampler and logs.
 //!
-//! Invariant: every task is in one tracker and ends on one token. When [`AgentHandle::stop`] returns, no task is left,
-//! and every container keeps running. An agent is a value: thousands can run in one process, with an in-memory engine
-//! and nothing on disk.
-//! Deliberately not here: flags (`config`), signals (`main`).
+//! Invariant: all tasks share one tracker and one cancellation token. When [`AgentHandle::stop`] returns, no task is
+//! left, and every container keeps running. An agent is self-contained: thousands can run in one process, with an
+//! in-memory engine and nothing on disk.
+//!
+//! See `config` for flags and `main` for signal handling.
 
 use std::{
     collections::BTreeMap,
@@ -72,7 +73,7 @@ pub struct AgentConfig {
     pub join: Option<JoinTarget>,
     /// `None` = nothing is saved, and the machine is not measured: for running thousands of agents.
     pub data_dir: Option<PathBuf>,
-    /// A folder in memory for secrets and private keys, which several agents may share.
+    /// A directory on an in-memory file system for secrets and private keys. Several agents may share it.
     pub secrets_dir: PathBuf,
     /// The address at which the node's ports are reached, without a port.
     pub address: String,
@@ -93,7 +94,7 @@ pub struct AgentConfig {
     pub image_disk_limit: Option<u8>,
     /// Where requests of services with an access log are logged; `None` = nowhere.
     pub access_log: Option<AccessLogTarget>,
-    /// The program `skein-volumes`, which reads and writes backups of volumes.
+    /// The `skein-volumes` binary, which reads and writes volume backups.
     pub volumes_program: PathBuf,
 }
 
@@ -121,12 +122,12 @@ impl StartAgentError {
     }
 }
 
-/// Why a running agent ended by itself.
+/// Why a running agent stopped on its own.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentFailure {
     #[error("a task of the agent ended by itself; its panic is in the log")]
     TaskDied,
-    /// The cluster refuses the token, so the agent cannot join.
+    /// The cluster rejected the token, so the agent cannot join.
     #[error("{0}")]
     TokenRefused(String),
 }
@@ -157,10 +158,10 @@ pub struct AgentHandle {
 pub struct Agent;
 
 impl Agent {
-    /// Starts an agent. Returns when its folder is locked and its tasks run.
+    /// Starts an agent. Returns once its data directory is locked and its tasks are running.
     ///
     /// # Errors
-    /// [`StartAgentError`] if the folder cannot be used.
+    /// [`StartAgentError`] if the directory is unusable.
     pub async fn start(
         config: AgentConfig,
         runtime: impl ContainerRuntime,
@@ -171,7 +172,7 @@ impl Agent {
     /// Like [`Self::start`], with ports that stay open while the agent restarts.
     ///
     /// # Errors
-    /// [`StartAgentError`] if the folder cannot be used.
+    /// [`StartAgentError`] if the data directory is unusable.
     pub async fn start_with(
         config: AgentConfig,
         runtime: impl ContainerRuntime,
@@ -409,7 +410,7 @@ fn description(config: AgentConfig) -> NodeDescription {
 }
 
 impl AgentHandle {
-    /// Ends all tasks; containers keep running.
+    /// Stops all tasks. Containers keep running.
     pub async fn stop(self) {
         self.stop.cancel();
         self.tracker.wait().await;
@@ -438,7 +439,7 @@ impl AgentHandle {
         self.worker.term()
     }
 
-    /// Returns when the agent has ended by itself.
+    /// Returns when the agent has stopped on its own.
     pub async fn failed(&self) -> AgentFailure {
         self.stop.cancelled().await;
         self.refusal.get().map_or(AgentFailure::TaskDied, |reason| AgentFailure::TokenRefused(reason.clone()))

@@ -1,8 +1,9 @@
-//! The checkpoint: what an agent saves on disk, so that it can continue without masters.
+//! The checkpoint: the state that an agent persists so that it can keep working without masters.
 //!
-//! Invariant: the file is whole or absent (`durable_file`). An invalid file is set aside, and the agent starts from
-//! what the engine shows, so no container stops because of it.
-//! Deliberately not here: when to write (`worker/checkpoint_writes`).
+//! Invariant: the file is written atomically (`durable_file`). An invalid file is moved aside and the agent starts from
+//! the engine's state, so a corrupt checkpoint never stops a container.
+//!
+//! See `worker/checkpoint_writes` for when it is written.
 
 use std::{
     fs, io,
@@ -27,7 +28,7 @@ pub enum InvalidCheckpoint {
 /// The result of loading the checkpoint at the start.
 #[derive(Debug)]
 pub enum Loaded {
-    /// There is none: a new node, or one whose folder was lost.
+    /// There is no checkpoint: the node is new, or has lost its data directory.
     Absent,
     Found(Box<Checkpoint>),
     SetAside {
@@ -43,7 +44,7 @@ pub fn encode(checkpoint: &Checkpoint) -> Result<Vec<u8>, rmp_serde::encode::Err
 }
 
 /// # Errors
-/// [`InvalidCheckpoint`] says what is wrong with the bytes.
+/// [`InvalidCheckpoint`] describes what is wrong with the bytes.
 pub fn decode(bytes: &[u8]) -> Result<Checkpoint, InvalidCheckpoint> {
     Ok(Checkpoint::from_bytes(FORMAT.decode(bytes)?)?)
 }

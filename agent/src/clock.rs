@@ -1,7 +1,7 @@
-//! The clock that an agent's decisions use.
+//! The clock used for the agent's decisions.
 //!
-//! Invariant: it never goes back while the agent runs, however the machine's clock is set, because the wall clock is
-//! read only once, at the start. Times from the checkpoint are bounded where they are read.
+//! Invariant: it is monotonic while the agent runs, even if the system clock is changed, because the wall clock is read
+//! only once, at startup. Timestamps from the checkpoint are clamped where they are read.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,10 +1,12 @@
-//! Configs and secrets that are mounted into containers. Configs are fetched from the leader once and kept beside the
-//! checkpoint, so that a restart needs no master. Secrets are files in memory, so they are fetched again after a reboot.
+//! Configs and secrets that are mounted into containers. Configs are fetched from the leader once and stored next to
+//! the checkpoint, so that a restart does not need a master. Secrets are stored on an in-memory file system, so they
+//! are fetched again after a reboot.
 //!
-//! Invariant: a file is whole or absent (written under another name, fsynced, renamed). It always matches its id,
-//! because the content of an id never changes. If a config has placeholders, the leader fills them in for one instance,
-//! and the file is in that instance's folder, as secrets always are. Files that no assignment names are removed.
-//! Deliberately not here: which instance may read which config (`master`), mounts (`runtime`).
+//! Invariant: files are written atomically (temporary file, fsync, rename). A file always matches its id, because the
+//! content of an id is immutable. If a config has placeholders, the leader expands them for one instance, and the file
+//! is stored in that instance's directory, as secrets always are. Files that no assignment refers to are removed.
+//!
+//! See `master` for which instance may read which config, and `runtime` for the mounts.
 
 use std::{
     collections::BTreeSet,
@@ -183,7 +185,7 @@ impl Files {
         Ok(answer.map_err(failed)?.into_inner().content)
     }
 
-    /// Removes all folders except these. Not awaited, because a file that stays a little longer does no harm.
+    /// Removes all directories except these. Not awaited, because a file that stays a little longer does no harm.
     pub(crate) fn keep_only(&self, homes: BTreeSet<String>) {
         if self.shared.folder.is_none() && self.shared.secrets.is_none() {
             return;
@@ -245,7 +247,8 @@ fn remove_others(folder: &Path, homes: &BTreeSet<String>) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the folder of a file: one for each config, or for each instance that has a secret or a config of its own.
+/// Returns the directory of a file. There is one per config, or one per instance for secrets and instance-specific
+/// configs.
 pub(crate) fn home(instance: InstanceId, id: ConfigId, mount: &ConfigMount) -> String {
     if mount.template || mount.secret { instance.to_string() } else { id.to_string() }
 }

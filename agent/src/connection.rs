@@ -1,7 +1,7 @@
-//! Connections to masters, and which master is the leader now.
+//! Connections to masters, and the address of the current leader.
 //!
-//! The session with the leader finds it. Everything else that needs the leader (logs, commands in containers, files)
-//! reads its address here and connects by itself.
+//! The session discovers the leader. Everything else that needs the leader (logs, exec, files) reads its address from
+//! here and opens its own connection.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub(crate) struct Master {
 }
 
 /// # Errors
-/// The address is invalid, or no master answers there.
+/// The address is invalid, or no master is reachable there.
 pub(crate) async fn connect(master: &Master) -> Result<Channel, tonic::transport::Error> {
     let limit = if master.trust.is_plain() { CONNECT_LIMIT } else { CONNECT_SECURELY_LIMIT };
     let endpoint = Endpoint::from_shared(format!("http://{}", master.address))?

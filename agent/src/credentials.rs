@@ -1,9 +1,9 @@
-//! How this node proves to the masters who it is: it joins with a token, shows its own key, and renews that key.
+//! Authenticates this node to the masters: it joins with a token, presents its own key, and renews that key.
 //!
-//! Invariant: at any moment at least one key on disk is known to the masters. A new key is saved before the masters learn
-//! of it, and the former one stays until the new one has opened a session. The private keys never leave this node.
-//! Deliberately not here: when to connect to which master (`session`), the identity that also nodes of clusters without a
-//! cluster key have (`identity`).
+//! Invariant: at any time, the masters know at least one of the keys on disk. A new key is saved before it is sent to
+//! the masters, and the old key is kept until the new one has opened a session. Private keys never leave this node.
+//!
+//! See `identity` for the node identity, which also exists in clusters without a cluster key.
 
 mod local;
 mod next_step;
@@ -69,7 +69,7 @@ pub(crate) enum CredentialsError {
 }
 
 impl CredentialsError {
-    /// Whether the masters may answer in a moment.
+    /// Whether a retry may succeed shortly.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
             Self::Unreachable(_) | Self::Late => true,
@@ -96,10 +96,10 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Reads what an earlier run saved. `target` is what `--join` says.
+    /// Reads what an earlier run saved. `target` is the value of `--join`.
     ///
     /// # Errors
-    /// A file is damaged.
+    /// A file is corrupt.
     pub(crate) fn open(
         folder: Option<&Path>,
         target: Option<JoinTarget>,
@@ -137,8 +137,8 @@ impl Credentials {
         self.saved.membership.is_some() || self.target.is_some()
     }
 
-    /// Returns the addresses that are never forgotten: those that the user named, and for a node that joins also those
-    /// beside its token.
+    /// Returns the addresses that are never dropped: the ones that the user configured and, for a joining node, the
+    /// ones given with its token.
     pub(crate) fn masters(&self, named: &[String]) -> Vec<String> {
         let mut masters = named.to_vec();
         // Also for a member: the masters may have moved since it joined.
@@ -156,8 +156,8 @@ impl Credentials {
         self.saved.membership.as_ref().map(|membership| membership.learned.clone()).unwrap_or_default()
     }
 
-    /// Prepares a session with the master at this address: joins the cluster if the node is no member, and acts on the
-    /// refusal of the last session.
+    /// Prepares a session with the master at this address: joins the cluster if the node is not a member, and handles a
+    /// rejection of the previous session.
     pub(crate) async fn prepare(
         &mut self,
         address: &str,
@@ -192,7 +192,7 @@ impl Credentials {
         self.trust()
     }
 
-    /// A master refused a call because of the key.
+    /// Records that a master rejected a call because of the key.
     pub(crate) fn refused(&mut self, status: &Status) {
         if status.code() == Code::Unauthenticated && self.saved.membership.is_some() {
             let info = status.get_details_error_info();

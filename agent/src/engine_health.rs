@@ -1,8 +1,9 @@
-//! Detects that the container engine no longer answers.
+//! Detects an unresponsive container engine.
 //!
-//! Invariant: an engine that answers again within [`SILENT_AFTER`] counts as available all the time, so that an upgrade
-//! of Docker moves no instances. The masters decide what follows, as for a lost node.
-//! Deliberately not here: looking at containers (`worker/engine_watch.rs`).
+//! Invariant: an engine that responds again within [`SILENT_AFTER`] is never reported as unavailable, so that a Docker
+//! upgrade does not move instances. The masters decide how to react, as they do for a lost node.
+//!
+//! See `worker/engine_watch.rs` for how containers are observed.
 
 use std::{mem, sync::Arc, time::Duration};
 

@@ -1,9 +1,11 @@
-//! Runs commands in containers for a master, and connects it to their ports and files, each over a connection of its own.
+//! Runs commands in containers for a master, and gives it access to their ports and files, each over a separate
+//! connection.
 //!
-//! Invariant: the number of commands is bounded, and so is the data in transit for each. A master that does not read
-//! delays only its command, and a command that does not read delays only its caller. If the stream ends before the
-//! command, the command is ended.
-//! Deliberately not here: how requests arrive (`session`), how a command is run (`runtime`).
+//! Invariant: the number of commands is bounded, and so is the data in flight for each. A master that stops reading
+//! blocks only its command, and a command that stops reading blocks only its caller. If the stream closes before the
+//! command exits, the command is terminated.
+//!
+//! See `session` for how requests arrive, and `runtime` for how a command is run.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,9 +1,10 @@
-//! Executes what the core decided: steps of the engine, and looks at its containers.
+//! Executes the core's decisions: engine steps and container inspections.
 //!
-//! Invariant: every call ends, with the engine's answer or at its time limit, and draws its place in the sequence when
-//! it happens. Creating and starting containers is bound by the CPU, so at most [`HEAVY_AT_ONCE`] such steps run at a
-//! time. Otherwise fifty instances would delay each other.
-//! Deliberately not here: what to do, and retries (`agent/core`).
+//! Invariant: every call either returns the engine's response or times out, and takes its sequence number when it
+//! happens. Creating and starting containers is CPU-bound, so at most [`HEAVY_AT_ONCE`] such steps run concurrently.
+//! Otherwise fifty instances would slow each other down.
+//!
+//! See `agent/core` for the decisions, including retries.
 
 use std::{
     future::Future,

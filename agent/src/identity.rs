@@ -1,8 +1,10 @@
-//! The identity of this node across restarts: its folder, its id, its number of starts, and its cluster.
+//! The identity of this node across restarts: its data directory, its id, its incarnation (number of starts) and its
+//! cluster.
 //!
-//! Invariant: there is one process per folder (an advisory lock held until the process ends). The incarnation is saved
-//! on disk before it is reported to any master. The cluster, once known, never changes.
-//! Deliberately not here: the checkpoint, which may be lost without harm; this file may not.
+//! Invariant: only one process uses a data directory (enforced by an advisory lock that is held until the process
+//! exits). The incarnation is persisted before it is reported to any master. Once known, the cluster never changes.
+//!
+//! Unlike the checkpoint, the identity file must not be lost.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -16,7 +18,7 @@ use skein_shell::durable_file;
 const LOCK: &str = "lock";
 const FILE: &str = "identity";
 
-/// Why this agent cannot use the folder.
+/// Why this agent cannot use the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenIdentityError {
     #[error("the data folder {} is in use by another agent", .0.display())]
@@ -52,10 +54,11 @@ impl Identity {
         Self { node, incarnation: 1, cluster: None, home: None }
     }
 
-    /// Opens a folder, creates it if it is missing, and counts this start. `bits` becomes the id of a new node.
+    /// Opens the data directory, creating it if necessary, and increments the incarnation. `bits` becomes the id of a
+    /// new node.
     ///
     /// # Errors
-    /// [`OpenIdentityError`], which names the folder or file.
+    /// [`OpenIdentityError`], which includes the path of the directory or file.
     pub fn open(folder: &Path, bits: u64) -> Result<Self, OpenIdentityError> {
         let failed = |source| OpenIdentityError::Io { path: folder.to_owned(), source };
         fs::create_dir_all(folder).map_err(failed)?;
@@ -81,7 +84,7 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Returns the folder for the checkpoint.
+    /// Returns the directory for the checkpoint.
     #[must_use]
     pub fn folder(&self) -> Option<&Path> {
         self.home.as_ref().map(|home| home.folder.as_path())

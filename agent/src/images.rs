@@ -1,11 +1,12 @@
-//! Removes images that nothing needs any more before they fill the disk.
+//! Removes unused images before they fill the disk.
 //!
-//! Every rollout leaves the image of the version before. While the disk has room they stay, because a rollback is faster
-//! with them.
+//! Every rollout leaves the previous version's image behind. These images are kept while there is enough disk space,
+//! because they speed up a rollback.
 //!
-//! Invariant: pulled images are recorded on disk, so that a restart of the agent forgets none. If the record cannot be
-//! read, it counts as empty, and then nothing is removed.
-//! Deliberately not here: which images (`agent_core::image_cleanup`).
+//! Invariant: pulled images are recorded on disk, so the list survives an agent restart. An unreadable record is
+//! treated as empty, in which case nothing is removed.
+//!
+//! See `agent_core::image_cleanup` for which images are removed.
 
 use std::{
     collections::BTreeSet,
@@ -40,7 +41,7 @@ const ROOM_PERCENT: u8 = 5;
 pub(crate) struct Pulls(Arc<Mutex<PulledImages>>);
 
 impl Pulls {
-    /// Reads the record from disk; without a folder nothing is remembered. Blocks.
+    /// Reads the record from disk. Without a directory, nothing is persisted. Blocks.
     pub(crate) fn open(folder: Option<&Path>) -> Self {
         let bytes = folder.and_then(|folder| std::fs::read(folder.join(FILE)).ok());
         let known = bytes.as_deref().and_then(|bytes| rmp_serde::from_slice(FORMAT.decode(bytes).ok()?).ok());

@@ -1,7 +1,8 @@
-//! Parses the kernel's statistics in `/proc` and in control groups.
+//! Parses kernel statistics from `/proc` and from cgroups.
 //!
-//! Invariant: text in an unexpected format gives `None`, never an error and never a zero.
-//! Deliberately not here: which file contains what (`usage/host`, `runtime/docker/cgroup`).
+//! Invariant: input in an unexpected format yields `None`, never an error or a zero.
+//!
+//! See `usage/host` and `runtime/docker/cgroup` for which files are read.
 
 pub mod network;
 

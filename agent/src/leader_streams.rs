@@ -1,10 +1,10 @@
-//! Opens the streams that the leader requests through the session: the output of an instance, or a command in its
-//! container.
+//! Opens the streams that the leader requests through the session: an instance's logs, or a command in its container.
 //!
-//! Invariant: each stream has a connection of its own. A master that does not read fills the window of its connection,
-//! and neither the session nor another stream must be blocked by this. The number of streams is bounded, and all end
-//! with the agent.
-//! Deliberately not here: how requests arrive (`session`), what the streams contain (`logs`, `exec`).
+//! Invariant: each stream has its own connection. A master that stops reading exhausts the connection's flow-control
+//! window, and this must not block the session or any other stream. The number of streams is bounded, and all of them
+//! close when the agent stops.
+//!
+//! See `logs` and `exec` for the content of the streams.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) struct LeaderStreams {
     stop: CancellationToken,
 }
 
-/// Whether a stream may do its work, or must say that the node has too many of its kind.
+/// Whether a stream may proceed, or must report that the node has too many streams of its kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
     Admitted,
@@ -31,13 +31,13 @@ pub(crate) enum Admission {
 }
 
 impl LeaderStreams {
-    /// At most `limit` streams are admitted at once.
+    /// At most `limit` concurrent streams are admitted.
     pub(crate) fn new(limit: usize, tracker: TaskTracker, stop: CancellationToken) -> Self {
         Self { permits: Arc::new(Semaphore::new(limit)), tracker, stop }
     }
 
-    /// Connects to this master, and serves one stream in a task of its own. If the master cannot be
-    /// reached, it reports the failure to its caller by itself.
+    /// Connects to this master, and serves one stream in a separate task. If the master is unreachable, the master
+    /// itself reports the failure to its caller.
     pub(crate) fn open<F>(
         &self,
         master: &Master,

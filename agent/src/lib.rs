@@ -1,4 +1,4 @@
-//! The agent: runs containers on this node on the masters' behalf, and reports.
+//! The agent: runs containers on this node on behalf of the masters, and reports their status.
 //!
 //! Invariant: decisions are made in `skein-agent-core`; this crate executes them.
 

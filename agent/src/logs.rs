@@ -1,9 +1,10 @@
-//! Sends the output of instances to the master that requested it.
+//! Streams the output of instances to the master that requested it.
 //!
-//! Invariant: the number of streams is bounded, and so are the lines in transit for each. If a master does not read,
-//! only its own stream stops reading from the engine. A stream ends when either side ends it. A stream that follows an
-//! instance continues through its restarts.
-//! Deliberately not here: how requests arrive (`session`), what a line is (`runtime`).
+//! Invariant: the number of streams is bounded, and so is the number of lines in flight for each. If a master stops
+//! reading, only its own stream stops reading from the engine. Either side can close a stream. A stream that follows an
+//! instance continues across the instance's restarts.
+//!
+//! See `session` for how requests arrive, and `runtime` for how output is split into lines.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Loads the configuration, starts the agent, waits for a signal, stops it. Containers keep running.
+//! Loads the configuration, starts the agent, and stops it on a signal. Containers keep running.
 //!
-//! Invariant: exit 0 after a stop, 64 for wrong usage and a refused join token, 70 when a task died, 74 when the data cannot
-//! be used, 1 otherwise.
+//! Invariant: the exit code is 0 after a normal stop, 64 for a usage error or a rejected join token, 70 if a task died,
+//! 74 if the agent's data is unusable, and 1 otherwise.
 
 use std::{error::Error, path::Path, process::ExitCode};
 

@@ -1,8 +1,9 @@
-//! Serves the metrics of this agent at `--metrics-address`.
+//! Serves this agent's metrics at `--metrics-address`.
 //!
-//! Invariant: a scrape returns measurements of the machine and its containers that were taken before, and delays
-//! nothing.
-//! Deliberately not here: counting (`usage`, `agent/balancer`), the format (`common`, `metric`), serving (`scrape`).
+//! Invariant: a scrape returns the machine and container samples that were already taken, and never blocks other work.
+//!
+//! See `usage` and `agent/balancer` for the measurements, `metric` in `common` for the format, and `scrape` for the
+//! HTTP server.
 
 mod balancer;
 mod container;

@@ -1,8 +1,9 @@
 //! Service discovery for containers: a name server on this node, and virtual addresses on its loopback interface.
 //!
-//! Invariant: a name resolves only after its address exists and is listened on. If the agent may not add addresses, it
-//! offers neither and logs this once, and containers keep the engine's resolvers.
-//! Deliberately not here: what a name resolves to (`agent/core`, `names`), traffic (`agent/balancer`).
+//! Invariant: a name resolves only once its address exists and has a listener. An agent without permission to add
+//! addresses provides neither and logs this once, and containers keep using the engine's resolvers.
+//!
+//! See `names` in `agent/core` for name resolution, and `agent/balancer` for the traffic.
 
 mod container_addresses;
 mod forward;
@@ -31,8 +32,8 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 /// How this node serves names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NamesConfig {
-    /// The name server's address; `None` = that of the engine's bridge. It is added to the loopback interface if no
-    /// interface has it.
+    /// The name server's address; `None` = the address of the engine's bridge. It is added to the loopback interface if
+    /// no interface has it.
     pub address: Option<Ipv4Addr>,
 }
 

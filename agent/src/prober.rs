@@ -1,8 +1,9 @@
-//! Runs the tests that the core requests for probes.
+//! Runs the probe checks that the core requests.
 //!
-//! Invariant: every test ends, with a result or at its time limit, and reports it. Neither waiting for a free slot nor
-//! an engine that does not answer counts against the container. Reported causes are short.
-//! Deliberately not here: when to test, and what follows (`agent/core/probe`).
+//! Invariant: every check either completes or times out, and reports its result. Neither waiting for a free slot nor an
+//! unresponsive engine counts against the container. Failure reasons are kept short.
+//!
+//! See `probe` in `agent/core` for when checks run and how their results are evaluated.
 
 mod grpc;
 mod http;

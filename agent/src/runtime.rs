@@ -1,8 +1,9 @@
 //! The interface between the agent and a container engine.
 //!
-//! Invariant: an implementation touches only containers that carry this cluster's and this node's labels. Every step is
-//! idempotent: repeating it after a crash does no harm.
-//! Deliberately not here: when to do what (`agent/core`), waiting for the steps (`executor`).
+//! Invariant: an implementation only touches containers that have the labels of this cluster and this node. Every step
+//! is idempotent, so it is safe to retry after a crash.
+//!
+//! See `agent/core` for which step runs when, and `executor` for how steps are run.
 
 pub mod docker;
 #[cfg(any(test, feature = "testing"))]
@@ -33,8 +34,8 @@ pub use self::volumes::{VolumeRuntime, VolumeUser, VolumeView};
 
 use crate::kernel_stats::{Stalls, network::Traffic};
 
-/// The kernel's scheduling period. A CPU limit is a quota of it, because the engine's `NanoCpus` refuses more cores
-/// than the node has. A limit above that has no effect.
+/// The kernel's CPU scheduling period. A CPU limit is set as a quota of this period, because the engine's `NanoCpus`
+/// rejects more cores than the node has. A limit above the node's core count has no effect.
 pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
 /// Labels by which containers are found again. Docker spells the keys `io.skein.<field>`.
@@ -65,8 +66,8 @@ pub struct ContainerConfig {
     pub container: ContainerSpec,
     pub resources: ResourceRequirements,
     pub ports: Vec<PortBinding>,
-    /// Ports that the image exposes are published, too: on the node's ports that they had before (`host_port`), or on
-    /// any that the engine chooses. `None` = they are not needed.
+    /// Also publishes the ports that the image exposes, on the host ports that they had before (`host_port`) or on
+    /// ports that the engine chooses. `None` = they are not needed.
     pub exposed: Option<Vec<PortBinding>>,
     /// Generic resources of the node that are assigned to the container.
     pub devices: Vec<DeviceShare>,
@@ -119,7 +120,7 @@ pub struct ContainerView {
     pub ports: Vec<PortBinding>,
 }
 
-/// The result of a program that was run in a container.
+/// The result of a command that was run in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecEnd {
     pub exit_code: i64,
@@ -135,7 +136,7 @@ pub enum RuntimeEvent {
     Changed { instance: InstanceId, container: String },
     /// Events may have been missed (the engine restarted): list again.
     Reconnected,
-    /// The engine does not answer.
+    /// The engine is unresponsive.
     Unavailable { reason: String },
 }
 
@@ -158,7 +159,7 @@ pub struct LogQuery {
 /// A command to run in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExecCommand {
-    /// Program and arguments.
+    /// The executable and its arguments.
     pub command: Vec<String>,
     /// With a terminal, which combines stdout and stderr.
     pub tty: bool,
@@ -174,9 +175,9 @@ pub struct ExecCommand {
 pub struct Exec {
     /// The engine's id of the command.
     pub id: String,
-    /// Its output, to the end. The engine's stream is read only as fast as this one.
+    /// The command's output, until EOF. The engine's stream is read only as fast as this one.
     pub output: BoxStream<'static, Result<ExecOutput, RuntimeError>>,
-    /// Its stdin; a shutdown ends it.
+    /// The command's stdin. Shutting it down sends EOF.
     pub input: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
@@ -185,9 +186,9 @@ pub struct Exec {
 pub enum StreamTarget {
     /// A TCP port at the container's own address.
     Port(u16),
-    /// A file or folder, which is read as a tar archive.
+    /// A file or directory, which is read as a tar archive.
     ReadPath(String),
-    /// A tar archive is extracted into this folder. If the path is no folder, that is the one which contains it.
+    /// A tar archive is extracted into this directory, or into its parent if the path is not a directory.
     WritePath(String),
     /// The main process, from what it writes next.
     MainProcess,
@@ -199,9 +200,9 @@ pub struct ContainerStream {
     pub path: Option<ContainerPath>,
     /// Only for [`StreamTarget::MainProcess`].
     pub main_process: Option<MainProcess>,
-    /// What comes from the container, to the end.
+    /// Data from the container, until EOF.
     pub output: BoxStream<'static, Result<ExecOutput, RuntimeError>>,
-    /// What the container gets; a shutdown ends it.
+    /// Data to the container. Shutting it down sends EOF.
     pub input: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
@@ -217,9 +218,9 @@ pub struct MainProcess {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContainerPath {
     pub exists: bool,
-    /// Also for a link to a folder.
+    /// Also true for a symbolic link to a directory.
     pub is_folder: bool,
-    /// Without its folder. A link has the name that it leads to.
+    /// The base name. For a symbolic link, this is the name of its target.
     pub name: String,
 }
 
@@ -270,7 +271,7 @@ pub struct MemoryLevels {
 pub struct Throttling {
     /// Periods in which it wanted to run.
     pub periods: u64,
-    /// Those of them in which it was throttled.
+    /// The number of those periods in which it was throttled.
     pub throttled_periods: u64,
     /// How long it was throttled, summed over its threads.
     pub time: Duration,
@@ -286,7 +287,7 @@ pub struct DiskBytes {
 /// The images of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ImageStore {
-    /// The folder where the engine keeps them, on the engine's machine.
+    /// The directory where the engine stores them, on the engine's machine.
     pub folder: PathBuf,
     pub images: Vec<StoredImage>,
 }
@@ -303,10 +304,10 @@ pub enum Resolver {
     Agent(Ipv4Addr),
 }
 
-/// A container engine. Implementations bound every call in time.
+/// A container engine. Implementations put a timeout on every call.
 ///
-/// The engine is a trait object. With a type parameter, every program and test that starts an agent would compile the
-/// whole agent again.
+/// The engine is used as a trait object. With a type parameter, every binary and test that starts an agent would
+/// compile the whole agent again.
 #[async_trait]
 pub trait ContainerRuntime: VolumeRuntime {
     /// Sets the name server for containers that are created from now on.
@@ -318,14 +319,14 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Returns every owner that has containers on this engine, each once.
     async fn owners(&self) -> Result<Vec<Owner>, RuntimeError>;
 
-    /// Returns all containers of `owner`, or only those of one instance.
+    /// Returns all containers of `owner`, or only one instance's containers.
     async fn list(&self, owner: Owner, only: Option<InstanceId>) -> Result<Vec<ContainerView>, RuntimeError>;
 
     /// Returns one container by its engine's id or its name; `None` = it is gone or not `owner`'s. Used for events and
     /// after a start, because it is much cheaper than `list`.
     async fn inspect(&self, owner: Owner, id: &str) -> Result<Option<ContainerView>, RuntimeError>;
 
-    /// Returns the events of `owner`'s containers, without end. The first one is `Reconnected`.
+    /// Returns an endless stream of events for `owner`'s containers. The first one is `Reconnected`.
     fn events(&self, owner: Owner) -> BoxStream<'static, RuntimeEvent>;
 
     /// Whether the image is on the node.
@@ -344,7 +345,7 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Returns every image on the node, including those that the agent did not pull.
     async fn images(&self) -> Result<ImageStore, RuntimeError>;
 
-    /// Removes a name from an image, and the image with its last name. An image that a container uses is refused.
+    /// Removes a tag from an image, and the image itself with its last tag. Fails if a container uses the image.
     async fn delete_image(&self, image: &str) -> Result<(), RuntimeError>;
 
     /// Creates the container under its deterministic name. If one of our containers has that name, it is returned. If a
@@ -363,17 +364,17 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Returns the counters of a running container.
     async fn sample(&self, id: &str) -> Result<ContainerSample, RuntimeError>;
 
-    /// Prepares to run a program in a running container. Returns the engine's id of the program.
+    /// Prepares to run a command in a running container. Returns the engine's exec id.
     async fn prepare_exec(&self, id: &str, words: &[String]) -> Result<String, RuntimeError>;
 
-    /// Runs the program to its end. If the caller stops waiting, the program keeps running, because an engine ends
-    /// none.
+    /// Runs the command to completion. If the caller stops waiting, the command keeps running, because the engine never
+    /// kills it.
     async fn run_exec(&self, exec: &str) -> Result<ExecEnd, RuntimeError>;
 
-    /// Whether the program still runs.
+    /// Whether the command is still running.
     async fn exec_runs(&self, exec: &str) -> Result<bool, RuntimeError>;
 
-    /// What it wrote; ends with the container unless it had ended before.
+    /// Streams a container's output. If the container is still running, the stream closes when it exits.
     fn logs(&self, id: &str, query: LogQuery) -> BoxStream<'static, Result<LogLine, RuntimeError>>;
 
     /// Runs a command in a running container.
@@ -385,16 +386,17 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Changes the size of the main process's terminal.
     async fn resize(&self, id: &str, size: TerminalSize) -> Result<(), RuntimeError>;
 
-    /// Returns the exit code of a main process that is ending, or 0 if it goes on.
+    /// Returns the exit code of a main process that is exiting, or 0 if it keeps running.
     async fn exit_code(&self, id: &str) -> Result<i32, RuntimeError>;
 
     /// Changes the size of a command's terminal.
     async fn resize_exec(&self, exec: &str, size: TerminalSize) -> Result<(), RuntimeError>;
 
-    /// Returns the exit code of a command whose output has ended.
+    /// Returns the exit code of a command whose output has reached EOF.
     async fn exec_exit(&self, exec: &str) -> Result<i32, RuntimeError>;
 
-    /// Ends a command, as far as the engine and the agent's permissions allow. A command that has ended is no error.
+    /// Terminates a command, as far as the engine and the agent's permissions allow. It is not an error if the command
+    /// has already exited.
     async fn end_exec(&self, exec: &str) -> Result<(), RuntimeError>;
 }
 

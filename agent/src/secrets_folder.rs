@@ -1,8 +1,9 @@
-//! The folder for secrets: in the machine's memory, so that no disk ever holds them.
+//! The directory for secrets. It is on an in-memory file system, so that secrets are never written to disk.
 //!
-//! Invariant: each agent of a machine has its own folder there, which only its own user can open. Nothing is written
+//! Invariant: each agent on a machine has its own directory, which only the agent's user can access. Nothing is written
 //! before the file system has been checked.
-//! Deliberately not here: which files are in it (`files`, `skein-agent-balancer`).
+//!
+//! See `configs_and_secrets` and `skein-agent-balancer` for the files that are stored there.
 
 use std::{
     fs, io,
@@ -21,7 +22,7 @@ const TMPFS: FsWord = 0x0102_1994;
 const RAMFS: FsWord = 0x8584_58f6;
 const OWNER_ONLY: u32 = 0o700;
 
-/// Why the folder cannot hold secrets.
+/// Why the directory cannot hold secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsFolderError {
     #[error("the folder for secrets {} is on a disk: name one on tmpfs with the agent's setting --secrets-dir", .0.display())]
@@ -32,7 +33,7 @@ pub enum SecretsFolderError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// One agent's part of the folder that `--secrets-dir` names.
+/// One agent's subdirectory of `--secrets-dir`.
 #[derive(Debug, Clone)]
 pub struct SecretsFolder {
     shared: PathBuf,
@@ -48,16 +49,16 @@ impl SecretsFolder {
         Self { own: shared.join(node.to_string()), shared }
     }
 
-    /// The agent's own folder, which may not exist yet.
+    /// The agent's own directory, which may not exist yet.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.own
     }
 
-    /// Creates the agent's folder if it is missing. Blocks.
+    /// Creates the agent's directory if it is missing. Blocks.
     ///
     /// # Errors
-    /// The folder is on a disk, belongs to another user, or cannot be created.
+    /// The directory is on a disk, belongs to another user, or cannot be created.
     pub fn open(&self) -> Result<&Path, SecretsFolderError> {
         let failed = |source| SecretsFolderError::Io { path: self.shared.clone(), source };
         let existing = self.own.ancestors().find(|folder| folder.exists()).unwrap_or(&self.own);
@@ -79,10 +80,10 @@ impl SecretsFolder {
         Ok(&self.own)
     }
 
-    /// Removes the agent's folder with everything in it.
+    /// Removes the agent's directory and its contents.
     ///
     /// # Errors
-    /// An error of the file system. A missing folder is none.
+    /// A file system operation fails. A missing directory is not an error.
     pub fn remove(&self) -> io::Result<()> {
         match fs::remove_dir_all(&self.own) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

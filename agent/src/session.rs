@@ -1,9 +1,10 @@
-//! The agent's side of the session with the leader: one stream at a time, forever.
+//! The agent's side of the session with the leader: one stream at a time, reconnecting indefinitely.
 //!
-//! Invariant: there is only one sequence: connect, send a Hello with everything the node holds, serve the stream, and
-//! begin again when it has ended, for whatever reason. Only the dialler keeps state from one stream to the next, so no
-//! report can be half delivered. Without masters the agent continues alone (`worker`).
-//! Deliberately not here: assignments (`worker`), samples (`usage`).
+//! Invariant: there is a single code path: connect, send a Hello with the node's full state, serve the stream, and
+//! start over when it closes for any reason. Only the dialer keeps state between streams, so a report can never be
+//! partially delivered. Without masters, the agent keeps working on its own.
+//!
+//! See `worker` for how assignments are handled, and `usage` for samples.
 
 mod dialer;
 mod orphans;
@@ -73,7 +74,7 @@ impl Session {
         Self { config, runtime, parts, dialer, credentials, connection, refusal, condition }
     }
 
-    /// Why the cluster refuses the token, once it does. Then the session ends by itself.
+    /// Why the cluster rejected the token, once it has. The session then stops.
     pub(crate) fn refusal(&self) -> Arc<OnceLock<String>> {
         Arc::clone(&self.refusal)
     }

@@ -1,12 +1,14 @@
-//! Measures how much the machine and its containers use, in the background.
+//! Samples the resource usage of the machine and its containers in the background.
 //!
-//! There is a round for each interval (the cluster's, or a service's own). The host is measured from `/proc` (0.3 ms),
-//! each running container from its control group (0.1 ms; why not the engine's stats: see `runtime/docker/cgroup.rs`).
+//! There is one sampling round per interval (the cluster's, or a service's own). The host is sampled from `/proc` (0.3
+//! ms), and each running container from its cgroup (0.1 ms; `runtime/docker/cgroup.rs` explains why the engine's stats
+//! API is avoided).
 //!
-//! Invariant: a round delays nothing else: it holds no lock, and nothing waits for it. A sample that does not arrive in
-//! time is left out. A rate needs two samples of the same container. A new container gets its first one a second after
-//! it appeared, so that the next round can compute its rates.
-//! Deliberately not here: sending (`session`), history and decisions (masters).
+//! Invariant: a round never blocks other work: it holds no lock, and nothing waits for it. A sample that does not
+//! arrive in time is skipped. A rate requires two samples of the same container, so a new container is first sampled a
+//! second after it appears, which lets the next round compute its rates.
+//!
+//! See `session` for how samples are sent. The masters store them and act on them.
 
 pub mod capacity;
 pub mod history;
@@ -55,13 +57,13 @@ pub struct UsageReport {
     pub host: HostUsage,
     /// Containers that were sampled twice, by instance.
     pub instances: Vec<InstanceUsage>,
-    /// The counters that these figures were computed from.
+    /// The counters that these values were computed from.
     pub counters: Arc<Counters>,
     /// The measurements of the minutes before.
     pub history: History,
 }
 
-/// The newest readings, for code that computes its own rates (`metrics`).
+/// The latest readings, for code that computes its own rates (`metrics`).
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Counters {
     pub host: HostCounters,
@@ -76,7 +78,8 @@ pub struct RunningContainer {
     /// The engine's id.
     pub container: String,
     pub attempt: u32,
-    /// Earlier attempts of its instance that ended out of memory. The kernel's count was lost with their containers.
+    /// The number of earlier attempts of its instance that were OOM-killed. The kernel's count was lost with their
+    /// containers.
     pub oom_kills: u32,
     /// The assignment it was created from; `None` = no master has sent one yet.
     pub assignment: Option<Arc<Assignment>>,
@@ -109,8 +112,8 @@ pub struct UsageSampler {
 }
 
 impl UsageSampler {
-    /// Samples the containers in `running`, as often as `monitoring` says. The second value always shows the last
-    /// report.
+    /// Samples the containers in `running` at the intervals in `monitoring`. The returned receiver always holds the
+    /// latest report.
     #[must_use]
     pub fn new(
         runtime: Arc<dyn ContainerRuntime>,

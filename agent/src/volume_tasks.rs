@@ -1,9 +1,9 @@
-//! Carries out tasks with volumes for a master: backups, restores, copies, and the list of volumes. Each has a connection
-//! of its own.
+//! Runs volume tasks for a master: backup, restore, copy and list. Each task has its own connection.
 //!
-//! Invariant: if the stream ends before the task, the task is cancelled: its process is killed, paused containers
-//! continue, and no older content of a volume is lost. At most [`TASKS`] run at once.
-//! Deliberately not here: the repository of the backups (`agent/volumes`), schedules (the masters).
+//! Invariant: if the stream closes before the task finishes, the task is cancelled: its process is killed, paused
+//! containers are resumed, and no existing volume content is lost. At most [`TASKS`] tasks run concurrently.
+//!
+//! See `agent/volumes` for the backup repository. The masters handle schedules.
 
 mod backup;
 mod copy;
@@ -57,7 +57,7 @@ pub(crate) struct VolumeTaskServer {
 pub(crate) struct NodeSettings {
     pub(crate) id: NodeId,
     pub(crate) name: String,
-    /// The program `skein-volumes`.
+    /// The `skein-volumes` binary.
     pub(crate) program: PathBuf,
     /// Where the agent keeps its files; `None` = it keeps none.
     pub(crate) data_dir: Option<PathBuf>,

@@ -1,10 +1,11 @@
 //! Owns the state that the agent's decisions are based on. It collects inputs, lets the core decide, starts the
 //! resulting steps, and publishes the results.
 //!
-//! Invariant: nothing else touches the state. Every input is followed by one `reconcile` over everything that is ready.
-//! The worker neither polls nor blocks: steps, looks and writes run concurrently. Ending the worker leaves every
-//! container as it is.
-//! Deliberately not here: decisions (`agent/core`), streams to masters (`session`).
+//! Invariant: nothing else accesses the state. Every input is followed by one `reconcile` over everything that is
+//! ready. The worker neither polls nor blocks: steps, inspections and writes run concurrently. Stopping the worker
+//! leaves all containers as they are.
+//!
+//! See `agent/core` for the decisions, and `session` for the streams to masters.
 
 mod checkpoint_writes;
 mod engine_watch;
@@ -189,7 +190,7 @@ enum Input {
     /// `None`: all handles are gone, so there will be no further request.
     Request(Option<WorkerRequest>),
     Written,
-    /// A session began or ended.
+    /// A session opened or closed.
     Connected,
     /// The balancer's warnings have changed.
     Warned,

@@ -1,7 +1,7 @@
-//! The Docker runtime against a daemon that hangs, fails, lies or goes away.
+//! Tests of the Docker runtime against a daemon that hangs, fails, returns wrong data or disappears.
 //!
-//! The daemon is a script behind a unix socket: for each request a test says what comes back.
-//! Deliberately not here: a real Docker (`docker/`); no test of this file needs one.
+//! The daemon is a mock behind a Unix socket, and each test scripts its responses. See `docker/` for the tests that
+//! need a real Docker daemon.
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
 

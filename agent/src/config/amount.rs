@@ -1,6 +1,6 @@
-//! Amounts as people write them: `512MiB`, `0.5`.
+//! Parses human-readable amounts such as `512MiB` and `0.5`.
 //!
-//! Invariant: exact. An amount that is not understood or too large is refused with an example.
+//! Invariant: parsing is exact. A malformed or too large amount is rejected, and the error includes an example.
 
 use std::{fmt, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! `gpu=4:A100` → a generic resource of the node; `gpu:0=/dev/dri/card0` → a file behind one of its devices.
+//! Parses generic resources of the node (`gpu=4:A100`) and their device files (`gpu:0=/dev/dri/card0`).
 
 use skein_common::placement::GenericResource;
 

@@ -1,4 +1,4 @@
-//! Joins the master on the same machine without a token from a person: root may use the master's own socket.
+//! Joins the master on the same machine without a user-supplied token, since root may use the master's local socket.
 
 use std::{
     fs, io,
@@ -19,7 +19,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The master on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LocalMaster {
-    /// One that has a socket in the usual folder.
+    /// Any master that has a socket in the default directory.
     Any,
     Socket(PathBuf),
 }

@@ -1,7 +1,7 @@
-//! Decides what a node does about its key: wait, renew it, try the other one, or join again. Pure.
+//! Decides what a node should do about its key: wait, renew it, try the other key, or rejoin. Pure.
 //!
-//! Invariant: the masters judge whether a key has expired. The node's own clock decides only when it renews a key that
-//! still works, so a wrong clock costs at worst a few needless renewals.
+//! Invariant: only the masters decide whether a key has expired. The node's clock only determines when a working key is
+//! renewed, so a wrong clock causes at most a few unnecessary renewals.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ pub(super) enum Refusal {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Situation {
-    /// How the last session was refused; `None` = it was not.
+    /// Why the last session was rejected; `None` = it was not.
     pub(super) refusal: Option<Refusal>,
-    /// There is a second key that has not been refused.
+    /// There is a second key that has not been rejected.
     pub(super) has_other_key: bool,
     pub(super) has_token: bool,
     /// When the key in use is to be renewed.

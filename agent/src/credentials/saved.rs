@@ -1,7 +1,7 @@
-//! The files of a node's credentials: `node.key`, `node.key.next` while a key is renewed, and `membership`.
+//! A node's credential files: `node.key`, `node.key.next` during a key renewal, and `membership`.
 //!
-//! Invariant: each file is replaced as a whole. Only this user can read the keys. Unknown lines are ignored, so that an
-//! older agent reads the files of a newer one.
+//! Invariant: each file is replaced atomically. Only the agent's user can read the keys. Unknown lines are ignored, so
+//! that an older agent can read the files of a newer one.
 
 use std::{
     fs, io,
@@ -19,7 +19,7 @@ const MEMBERSHIP: &str = "membership";
 const BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 const END: &str = "-----END PRIVATE KEY-----";
 
-/// Why the credentials in a data folder cannot be used.
+/// Why the credentials in a data directory are unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenCredentialsError {
     #[error(
@@ -46,7 +46,7 @@ pub(super) struct Membership {
     pub(super) pin: Digest,
     /// Pins that the cluster had before its key was replaced. Tokens may still name them.
     pub(super) former: Vec<Digest>,
-    /// The addresses beside the token.
+    /// The addresses that were given with the token.
     pub(super) joined: Vec<String>,
     /// The addresses that the masters named last.
     pub(super) learned: Vec<String>,
@@ -60,7 +60,7 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// `may_join`: the node can join again, so a damaged file is no error.
+    /// If `may_join` is set, the node can rejoin, so a corrupt file is not an error.
     pub(super) fn load(folder: &Path, may_join: bool) -> Result<Self, OpenCredentialsError> {
         let saved = Self {
             membership: read(folder, MEMBERSHIP, Membership::parse, may_join)?,
@@ -93,7 +93,7 @@ fn read<T>(
     }
 }
 
-/// Without a folder nothing is saved.
+/// Without a directory, nothing is saved.
 pub(super) fn save_key(folder: Option<&Path>, key: &NodeKey) -> io::Result<()> {
     folder.map_or(Ok(()), |folder| durable_file::replace_private(folder, KEY, key.to_text().as_bytes()))
 }

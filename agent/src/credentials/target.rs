@@ -1,6 +1,6 @@
-//! What `--join` says: a token, and where the masters are. `skj_...@HOST:PORT,HOST:PORT`
+//! The value of `--join`: a token and the addresses of the masters, as `skj_...@HOST:PORT,HOST:PORT`.
 //!
-//! Invariant: neither an error nor `Debug` shows the token.
+//! Invariant: the token never appears in errors or in `Debug` output.
 
 use std::str::FromStr;
 
@@ -14,7 +14,7 @@ pub struct JoinTarget {
     pub masters: Vec<String>,
 }
 
-/// The text is no join target.
+/// The string is not a valid join target.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJoinTarget {
     #[error("it is not TOKEN@HOST:PORT,...; `skein cluster join-token node` prints the whole line")]

@@ -1,9 +1,9 @@
-//! The kernel's table of network interfaces, `/proc/net/dev`.
+//! Parses the kernel's table of network interfaces, `/proc/net/dev`.
 //!
-//! Why not sysinfo: it reads a dozen files for each interface, and a node has one for each
-//! container, whose traffic would be counted a second and a third time on the bridge.
+//! sysinfo is not used because it reads a dozen files per interface. A node has one interface per container, whose
+//! traffic would also be counted a second and a third time on the bridge.
 //!
-//! Invariant: a table in an unexpected format gives zeros, never an error.
+//! Invariant: a table in an unexpected format yields zeros, never an error.
 
 use std::{fs, iter::Sum};
 

@@ -1,6 +1,7 @@
-//! The balancer's metrics: a series for each service, port and instance.
+//! The balancer's metrics: one series per service, port and instance.
 //!
-//! Invariant: the counters of an instance only grow while it is an endpoint of this node. Its series ends with that.
+//! Invariant: an instance's counters are monotonic while it is an endpoint on this node. Its series is removed when it
+//! stops being one.
 
 use std::time::Duration;
 

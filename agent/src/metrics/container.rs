@@ -1,4 +1,4 @@
-//! Metrics of containers, with the names that cAdvisor uses and labels that users of Skein know.
+//! Container metrics, with cAdvisor's metric names and labels that use Skein's terms.
 
 use skein_common::{Resources, assignment::Assignment, metric::Labels};
 
@@ -50,7 +50,7 @@ fn stalled(stall: Option<Stall>) -> Option<f64> {
     Some(stall?.stalled.as_secs_f64())
 }
 
-/// A container without an assignment from a master has no names yet, and is left out.
+/// A container without an assignment from a master is skipped, because its names are not known yet.
 pub fn write(page: &mut Page, node: &str, containers: &[(RunningContainer, ContainerSample)]) {
     let named: Vec<_> = containers
         .iter()

@@ -125,7 +125,7 @@ fn write_disks(page: &mut Page, host: &HostCounters) {
     }
 }
 
-/// What `uname` says; it does not change while the agent runs.
+/// The values reported by `uname`, which do not change while the agent runs.
 pub fn kernel() -> Labels {
     let text = |name: &str| {
         let text = fs::read_to_string(Path::new("/proc/sys/kernel").join(name));

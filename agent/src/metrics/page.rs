@@ -1,6 +1,6 @@
-//! The page of metrics that a scrape returns.
+//! The metrics page that a scrape returns.
 //!
-//! Invariant: the name, the type and the help of each family are those of the catalogue ([`AGENTS`]).
+//! Invariant: the name, type and help text of each family come from the catalogue ([`AGENTS`]).
 
 use std::fmt::Display;
 

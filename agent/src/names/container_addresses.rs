@@ -1,7 +1,7 @@
-//! Knows which container has which address.
+//! Maps IP addresses to containers.
 //!
-//! Invariant: follows what the worker sees. An unknown address may belong to a container that has just started, so the
-//! name server waits for it for a moment.
+//! Invariant: the map follows the worker's observations. An unknown address may belong to a container that has just
+//! started, so the name server briefly waits for it to appear.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 

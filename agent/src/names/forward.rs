@@ -1,8 +1,8 @@
-//! Forwards questions about other names to the machine's own resolvers.
+//! Forwards DNS queries for all other names to the machine's resolvers.
 //!
-//! Invariant: each question has an id and a port of its own, and only the answer to it is accepted. The number of
-//! questions and their time are bounded. The name server never forwards to itself. As in the C library, the next
-//! resolver is asked if one fails or refuses, but not if it says that the name does not exist.
+//! Invariant: each query has its own id and source port, and only a matching response is accepted. The number of
+//! queries and their duration are bounded. The name server never forwards to itself. As in the C library, the next
+//! resolver is tried if one fails or refuses the query, but not if it reports that the name does not exist.
 
 use std::{
     io,
@@ -30,8 +30,8 @@ const PORT: u16 = 53;
 const PATIENCE: Duration = Duration::from_millis(1500);
 const LONGEST: usize = 65_535;
 
-/// Returns the answer of one of this machine's resolvers; `None` = none of them answered. If all fail, the first answer
-/// is returned.
+/// Returns the response of one of this machine's resolvers; `None` = none of them responded. If all fail, the first
+/// response is returned.
 pub(super) async fn ask(packet: &[u8], by_tcp: bool, own: Ipv4Addr) -> Option<Vec<u8>> {
     // Read for each question, because the file is small and networks change.
     let text = fs::read_to_string(Path::new(RESOLVERS)).await.unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The sockets of the name server.
 //!
-//! Invariant: questions about services are answered at once, from memory. Forwarded questions are bounded in number and
-//! time. Nothing that one client sends or fails to send delays another.
+//! Invariant: queries for services are answered immediately, from memory. Forwarded queries are bounded in number and
+//! duration. One client cannot delay another, whether by sending data or by stalling.
 
 use std::{
     io,

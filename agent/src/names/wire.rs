@@ -1,8 +1,7 @@
-//! Converts packets of the name server to questions, and answers to packets.
+//! Decodes DNS queries and encodes DNS responses.
 //!
-//! Invariant: any bytes get an answer with a code, or none. Only questions are answered, so two servers cannot keep
-//! answering each other.
-//! Deliberately not here: sockets, what a name resolves to.
+//! Invariant: arbitrary input produces either a response with a response code, or no response. Only queries are
+//! answered, so two servers cannot get into a response loop.
 
 use std::{collections::HashSet, net::IpAddr};
 
@@ -29,7 +28,7 @@ const OPT_BYTES: usize = 11;
 /// The size of a record with an address whose name is written elsewhere in the packet.
 const SHORTEST_RECORD: usize = 16;
 
-/// A question that is to be answered.
+/// A DNS query to answer.
 #[derive(Debug)]
 pub(super) struct Question {
     message: Message,
@@ -43,7 +42,7 @@ pub(super) struct Question {
 #[derive(Debug)]
 pub(super) enum Parsed {
     Question(Box<Question>),
-    /// It is answered with this packet, without looking up a name.
+    /// Respond with this packet, without looking up a name.
     Refused(Vec<u8>),
     /// It is not a question.
     Nothing,
@@ -96,8 +95,8 @@ impl Question {
         self.message.max_payload().clamp(UDP_MIN, UDP_MAX).into()
     }
 
-    /// `turn` decides which of several facts comes first. If not all of them fit, the answer contains as many as do and
-    /// says that it is truncated. Some C libraries use these and never ask over TCP.
+    /// `turn` determines which of several records comes first. If not all of them fit, the response contains as many as
+    /// possible and is marked as truncated. Some C libraries use those records and never retry over TCP.
     pub(super) fn answered(&self, answer: &Answer, turn: usize, limit: usize) -> Option<Vec<u8>> {
         let mut reply = self.reply();
         reply.metadata.authoritative = true;
@@ -116,7 +115,7 @@ impl Question {
         encode_within(reply, limit)
     }
 
-    /// Returns what another server answered, as much of it as fits.
+    /// Returns as much of an upstream server's response as fits.
     pub(super) fn forwarded(&self, answer: Vec<u8>, limit: usize) -> Option<Vec<u8>> {
         if answer.len() <= limit {
             return Some(answer);
@@ -210,9 +209,9 @@ fn encode_within(mut message: Message, limit: usize) -> Option<Vec<u8>> {
     Some(packet)
 }
 
-/// Whether another resolver may know the answer, because this one failed, refuses us, or does not support the question.
-/// The same holds for a server that returns an empty answer, is not authoritative and offers no recursion (as the C
-/// library sees it).
+/// Whether another resolver may know the answer, because this one failed, refused the query, or does not support it. As
+/// in the C library, this also applies to a server that returns an empty answer, is not authoritative and does not
+/// offer recursion.
 pub(super) fn is_failure(answer: &[u8]) -> bool {
     let Some(&[flags, codes]) = answer.get(2..4) else { return true };
     let (is_authoritative, can_recurse, code) = (flags & 0x04 != 0, codes & 0x80 != 0, codes & 0x0f);
@@ -239,7 +238,7 @@ pub(super) fn question_end(packet: &[u8]) -> Option<usize> {
     (packet.len() >= end).then_some(end)
 }
 
-/// Whether `answer` belongs to `question`, by id and name. A server that could not read the question may leave it out.
+/// Whether `answer` matches `question` by id and name. A server that could not parse the question may omit it.
 pub(super) fn is_answer(question: &[u8], answer: &[u8]) -> bool {
     let is_its = question.get(..2) == answer.get(..2) && answer.get(2).is_some_and(|flags| flags & 0x80 != 0);
     if is_its && answer.get(4..6) == Some(&[0, 0]) {

@@ -26,7 +26,7 @@ enum ServingStatus {
     ServiceUnknown = 3,
 }
 
-/// SERVING means healthy. For anything else the error says why not.
+/// SERVING means healthy. Anything else is an error with the reason.
 pub(super) async fn check(target: SocketAddr, service: &str) -> Result<(), String> {
     let endpoint = Endpoint::from_shared(format!("http://{target}")).map_err(|error| error.to_string())?;
     let channel = endpoint.connect().await.map_err(|_| format!("{target} does not answer in HTTP/2"))?;

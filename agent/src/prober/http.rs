@@ -1,6 +1,6 @@
-//! An HTTP probe: a GET request of which only the status counts.
+//! An HTTP probe: a GET request for which only the status code matters.
 //!
-//! Invariant: reads no more than [`MOST_BYTES`], whatever the server sends.
+//! Invariant: reads at most [`MOST_BYTES`], regardless of what the server sends.
 
 use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, time::Duration};
 
@@ -15,7 +15,7 @@ const MOST_BYTES: usize = 16 * 1024;
 /// How long to read on after the status, so that the server can finish and a failure can name its reason.
 const BODY_LIMIT: Duration = Duration::from_millis(100);
 
-/// A status from 200 to 399 means healthy. For anything else the error says why not.
+/// A status from 200 to 399 means healthy. Anything else is an error with the reason.
 pub(super) async fn get(
     mut stream: TcpStream,
     target: SocketAddr,

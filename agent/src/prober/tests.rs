@@ -1,4 +1,4 @@
-//! Tests each kind of probe against servers in this process, and against programs of the in-memory engine.
+//! Tests each kind of probe against in-process servers, and against commands of the in-memory engine.
 
 #![allow(clippy::unwrap_used)]
 

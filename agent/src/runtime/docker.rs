@@ -1,8 +1,9 @@
-//! The container engine Docker, from 20.10 (API 1.41) on.
+//! The Docker runtime, for Docker 20.10 (API 1.41) and later.
 //!
-//! Invariant: touches only containers that carry the owner's labels; every call is bounded in
-//! time; a step repeated after a crash finds its own work by the deterministic name.
-//! Deliberately not here: retries, back-off, order of steps (`agent/core`, `executor`).
+//! Invariant: it only touches containers that have the owner's labels. Every call has a timeout. Names are
+//! deterministic, so a step that is retried after a crash finds the result of its earlier attempt.
+//!
+//! See `agent/core` and `executor` for retries, backoff and the order of steps.
 
 mod bind_addresses;
 mod body;
@@ -113,7 +114,7 @@ impl DockerRuntime {
         Self::with_limits(host, Limits::default())
     }
 
-    /// Like [`DockerRuntime::new`], with other time limits than the default ones.
+    /// Like [`DockerRuntime::new`], with custom timeouts.
     ///
     /// # Errors
     /// As [`DockerRuntime::new`].
@@ -133,7 +134,7 @@ impl DockerRuntime {
         })
     }
 
-    /// Sets the files behind the devices of generic resources. An instance gets those of the devices assigned to it.
+    /// Sets the device files of generic resources. An instance gets the files of the devices assigned to it.
     #[must_use]
     pub fn with_devices(self, devices: DevicePaths) -> Self {
         Self { devices: Arc::new(devices), ..self }

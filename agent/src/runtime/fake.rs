@@ -1,8 +1,9 @@
 //! An in-memory container engine, for tests and for running thousands of agents.
 //!
-//! Invariant: it fulfils the contract of [`ContainerRuntime`]: steps are idempotent, one owner never sees another's
-//! containers, and events follow each change. [`Faults`] sets what goes wrong.
-//! Deliberately not here: processes. A container runs because its state says so.
+//! Invariant: it fulfils the contract of [`ContainerRuntime`]: steps are idempotent, an owner never sees another
+//! owner's containers, and every change produces an event. [`Faults`] injects failures.
+//!
+//! No processes are started: a container is running if its recorded state is running.
 
 mod command;
 mod engine;
@@ -41,13 +42,13 @@ const TERMINATED: i64 = 143;
 /// The exit code after SIGKILL.
 const KILLED: i64 = 137;
 
-/// What goes wrong from now on. By default nothing does.
+/// The faults to inject from now on. By default there are none.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
     pub latency: Latency,
-    /// No call is answered, for this reason.
+    /// Every call fails as unavailable, with this reason.
     pub unavailable: Option<String>,
-    /// No call ends.
+    /// Every call hangs.
     pub hang: bool,
     /// Pulls fail, for this reason.
     pub pull: Option<String>,
@@ -55,13 +56,13 @@ pub struct Faults {
     pub reject_create: Option<String>,
     /// Starts fail, for this reason.
     pub fail_start: Option<String>,
-    /// Containers end by themselves after this long, with this exit code.
+    /// Containers exit on their own after this long, with this exit code.
     pub exit_after: Option<(Duration, i64)>,
     /// The health of containers that start; `None` = they have no health check.
     pub health: Option<Health>,
-    /// How programs that are run in containers end; `None` = with exit code 0.
+    /// The result of commands run in containers; `None` = exit code 0.
     pub exec: Option<ExecEnd>,
-    /// Programs that are run in containers never end.
+    /// Commands run in containers never exit.
     pub exec_hangs: bool,
 }
 
@@ -76,7 +77,7 @@ pub struct Latency {
     pub remove: Duration,
 }
 
-/// How often each step was asked for.
+/// How often each step was requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Calls {
     pub list: u64,
@@ -132,7 +133,7 @@ impl FakeRuntime {
         self.shared.clock.now()
     }
 
-    /// Changes the faults. If the engine answers again, its listeners are notified.
+    /// Changes the faults. If the engine becomes available again, its listeners are notified.
     pub fn set_faults(&self, change: impl FnOnce(&mut Faults)) {
         let mut engine = self.engine();
         let was_away = engine.faults.unavailable.is_some();
@@ -182,7 +183,7 @@ impl FakeRuntime {
         self.shared.changes.subscribe()
     }
 
-    /// Ends the running container of an instance. Returns whether there was one.
+    /// Makes the running container of an instance exit. Returns whether there was one.
     pub fn exit(&self, instance: InstanceId, exit_code: i64) -> bool {
         let id = self.engine().running_container(instance);
         id.is_some_and(|id| self.end(&id, exit_code, ""))

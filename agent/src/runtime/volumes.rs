@@ -1,7 +1,8 @@
-//! The part of a container engine that tasks with volumes need.
+//! The container engine operations that volume tasks need.
 //!
-//! Invariant: `Owner` decides whose containers and volumes are ours. Volumes of others are shown, and never changed.
-//! Deliberately not here: backups (`volume_tasks`).
+//! Invariant: `Owner` determines which containers and volumes are ours. Other volumes are listed but never modified.
+//!
+//! See `volume_tasks` for backups.
 
 use std::path::PathBuf;
 
@@ -10,14 +11,14 @@ use skein_common::Timestamp;
 
 use super::{Identity, Owner, RuntimeError};
 
-/// A volume with a name, whoever created it.
+/// A named volume, regardless of who created it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeView {
     pub name: String,
-    /// The folder with its content, on the engine's machine.
+    /// The directory with its content, on the engine's machine.
     pub folder: PathBuf,
     pub created_at: Option<Timestamp>,
-    /// What is mounted at the folder while a container uses the volume; `None` = the content is always there.
+    /// What is mounted on the directory while a container uses the volume; `None` = the content is always there.
     pub mounts: Option<String>,
     /// The agent that created it, or had it created for a container.
     pub owner: Option<Owner>,
@@ -32,7 +33,7 @@ pub struct VolumeUser {
     pub container: String,
     /// `None` = it is not the owner's.
     pub instance: Option<Identity>,
-    /// A paused container runs, too.
+    /// Also true for a paused container.
     pub is_running: bool,
 }
 
@@ -50,7 +51,7 @@ pub trait VolumeRuntime: Send + Sync + 'static {
         moved_from: Option<&str>,
     ) -> Result<PathBuf, RuntimeError>;
 
-    /// Removes a volume with its content. One that a container uses is refused; a missing one is no error.
+    /// Removes a volume and its content. Fails if a container uses the volume. A missing volume is not an error.
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError>;
 
     /// Freezes all processes of a container.
@@ -59,6 +60,6 @@ pub trait VolumeRuntime: Send + Sync + 'static {
     /// Lets the processes continue. A container that is not paused, or is gone, is no error.
     async fn unpause(&self, container: &str) -> Result<(), RuntimeError>;
 
-    /// Whether the container was paused through this runtime. It answers no probe then.
+    /// Whether the container was paused through this runtime. A paused container does not respond to probes.
     fn is_paused(&self, container: &str) -> bool;
 }

@@ -1,9 +1,8 @@
-//! Chooses which master to connect to next, and how long to wait before. Pure: the random number is an argument.
+//! Chooses the next master to connect to, and the delay before connecting. Pure: the random number is an argument.
 //!
-//! Invariant: every known master is tried in turn before the wait becomes long. A redirect to the leader is followed at
-//! once, but only a few times in a row. Waits have full jitter, so that thousands of agents do not reconnect at the
-//! same moment. The configured masters are never forgotten.
-//! Deliberately not here: connecting.
+//! Invariant: every known master is tried in turn before the backoff grows long. A redirect to the leader is followed
+//! immediately, but only a few times in a row. The backoff uses full jitter, so that thousands of agents do not
+//! reconnect at the same moment. The configured masters are never dropped from the list.
 
 use std::time::Duration;
 
@@ -90,7 +89,7 @@ impl Dialer {
         BASE.saturating_mul(1u32.checked_shl(doublings).unwrap_or(u32::MAX)).min(longest)
     }
 
-    /// A master answered that it is not the leader.
+    /// Records that a master responded that it is not the leader.
     pub(crate) fn redirected(&mut self, leader: &str, masters: Vec<String>) {
         self.learn(masters);
         self.answered = true;
@@ -100,12 +99,12 @@ impl Dialer {
         }
     }
 
-    /// No master answered at this address.
+    /// Records that no master responded at this address.
     pub(crate) fn failed(&mut self) {
         self.answered = false;
     }
 
-    /// A leader accepted the session. After it has ended, everything starts anew.
+    /// Records that a leader accepted the session. After the session closes, dialing starts over.
     pub(crate) fn welcomed(&mut self, masters: Vec<String>) {
         self.learn(masters);
         self.dialled = 0;

@@ -1,11 +1,11 @@
 //! Removes containers on this node's engine that belong to removed nodes.
 //!
-//! An agent that lost its data folder starts as a new node. The containers of its former node keep running, and no
-//! agent manages them. The Hello names every node whose containers the engine holds. The leader answers which of these
-//! nodes it has removed, and their containers are removed here.
+//! An agent that has lost its data directory starts as a new node. The containers of the old node keep running, but no
+//! agent manages them. The Hello lists every node that has containers in the engine. The leader responds with the nodes
+//! among them that it has removed, and this module removes their containers.
 //!
-//! Invariant: only containers of this cluster are removed, and only those of nodes that the leader named. If a session
-//! ends before all are gone, the next Hello names the rest. Volumes stay.
+//! Invariant: only containers of this cluster are removed, and only if the leader listed their node. If a session
+//! closes before all of them are gone, the next Hello lists the rest. Volumes are kept.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! Tracks which of the node's reports a leader has received, and computes the next ones.
 //!
-//! Invariant: reports are the difference between two states of the node, so none can be lost, and none are queued. An
-//! instance that is no longer held is reported as Gone.
-//! Deliberately not here: when to send (`stream`).
+//! Invariant: reports are the difference between two states of the node, so they are never lost or queued. An instance
+//! that the node no longer holds is reported as Gone.
+//!
+//! See `stream` for when reports are sent.
 
 use imbl::{OrdMap, ordmap::DiffItem};
 use skein_common::{

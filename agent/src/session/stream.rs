@@ -1,9 +1,10 @@
-//! One stream to one master, from the Hello to its end.
+//! One stream to one master, from the Hello until the stream closes.
 //!
-//! Invariant: everything is bounded. Reports contain only differences (`sent_reports`), each received message is handed
-//! to the worker before the next one is read, and every wait has a limit. Whatever a master sends, at worst it ends this
-//! stream.
-//! Deliberately not here: which master to connect to, and when (`dialer`).
+//! Invariant: everything is bounded. Reports contain only changes (`sent_reports`), each received message is handed to
+//! the worker before the next one is read, and every wait has a timeout. The worst that a message from a master can do
+//! is close this stream.
+//!
+//! See `dialer` for which master to connect to, and when.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -53,7 +54,7 @@ const EARLY_EVERY: Duration = Duration::from_millis(250);
 /// agents send it at the same time.
 const PAST_WITHIN: f64 = 4.0;
 
-/// Why a stream ended.
+/// Why a stream closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum End {
     #[error("the master cannot be reached")]
@@ -84,7 +85,7 @@ pub(crate) enum End {
     Ending,
 }
 
-/// The leader's answer to the Hello.
+/// The leader's response to the Hello.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Welcome {
     pub(crate) term: u64,
@@ -95,14 +96,14 @@ pub(crate) struct Welcome {
     pub(crate) cluster: ClusterId,
     /// With it a node of a cluster that is being secured gets a key of its own; empty = it needs none.
     pub(crate) join_token: String,
-    /// The masters were restored from a backup and ask what this agent runs.
+    /// The masters were restored from a backup and want to know what this agent is running.
     pub(crate) wants_assignments: bool,
 }
 
 /// The parts of the agent that a stream uses.
 pub(crate) struct Parts {
     pub(crate) worker: WorkerHandle,
-    /// Whether the container engine answers.
+    /// Whether the container engine is responsive.
     pub(crate) engine: watch::Receiver<bool>,
     pub(crate) usage: watch::Receiver<UsageReport>,
     /// The term of the last leader that received the measurements of the last minutes.
@@ -263,7 +264,7 @@ impl Stream<'_> {
         &self.welcome
     }
 
-    /// Serves the stream until it ends. `dice` in 0..1 shifts this agent's heartbeats against those of others.
+    /// Serves the stream until it closes. `dice` in 0..1 offsets this agent's heartbeats from other agents' heartbeats.
     pub(crate) async fn serve(mut self, dice: f64) -> End {
         let interval = self.welcome.interval;
         let first_beat = Instant::now() + interval.mul_f64(dice);

@@ -1,7 +1,7 @@
-//! The capacity of this machine, for the agent's description of it.
+//! The capacity of this machine, as reported in the node description.
 //!
-//! Invariant: these are figures of the machine, not of the agent: a limit on the agent's own process does not make the
-//! node smaller.
+//! Invariant: the values describe the machine, not the agent. A resource limit on the agent's own process does not
+//! reduce the node's capacity.
 
 use skein_common::{Resources, node::Platform};
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, System};

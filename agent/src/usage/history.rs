@@ -1,7 +1,9 @@
-//! The measurements of the last minutes, for a leader that has not received them.
+//! The samples of the last few minutes, kept for a leader that has not received them.
 //!
-//! Invariant: bounded in time and in number. Moments are about as far apart as leaders record them. Cheap to clone.
-//! Deliberately not here: which leader gets them (`session`).
+//! Invariant: the history is bounded in age and in size. Samples are spaced about as far apart as a leader records
+//! them. Cheap to clone.
+//!
+//! See `session` for which leader receives them.
 
 use std::{sync::Arc, time::Duration};
 

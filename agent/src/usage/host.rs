@@ -1,8 +1,7 @@
-//! Samples of this machine.
+//! Samples the usage of this machine. Individual processes and temperatures are not sampled.
 //!
-//! Invariant: one reading of a few files of `/proc` and of two file systems serves both the rates that masters get and
-//! the counters of `/metrics`. A value that the kernel does not report is `None`.
-//! Deliberately not here: processes, temperatures, other file systems.
+//! Invariant: a single read of a few `/proc` files and two file systems provides both the rates sent to the masters and
+//! the counters in `/metrics`. A value that the kernel does not report is `None`.
 
 mod disks;
 mod filesystem;
@@ -47,7 +46,7 @@ const MEMORY_UNIT: u64 = 1024;
 /// Lines of `/proc/vmstat` that are kept.
 pub const EVENTS: [&str; 7] = ["oom_kill", "pgpgin", "pgpgout", "pswpin", "pswpout", "pgfault", "pgmajfault"];
 
-/// What one reading found: counters since the machine began, and levels of now.
+/// One reading of the host: counters since boot, and current gauges.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct HostCounters {
     pub at: Timestamp,
@@ -60,7 +59,7 @@ pub struct HostCounters {
     pub stalls: Stalls,
     pub interfaces: Vec<Interface>,
     pub disks: Vec<Disk>,
-    /// The first is that of the agent's data.
+    /// The first one holds the agent's data.
     pub file_systems: Vec<FileSystem>,
 }
 
@@ -83,7 +82,7 @@ pub struct HostSampler {
 }
 
 impl HostSampler {
-    /// `data_dir` names the file system that is reported. Takes the first sample.
+    /// Reports the file system that contains `data_dir`. Takes the first sample.
     #[must_use]
     pub fn new(data_dir: PathBuf) -> Self {
         Self::reading(PathBuf::from("/proc"), data_dir)

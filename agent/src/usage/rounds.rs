@@ -1,7 +1,7 @@
-//! When to measure: one round of everything that has the same interval.
+//! Schedules sampling rounds. One round covers everything that has the same interval.
 //!
-//! Invariant: on average a round comes at its interval, and never so late that its samples look stale.
-//! Deliberately not here: clocks and dice.
+//! Invariant: on average, rounds run at their interval, and never so late that their samples appear stale. The caller
+//! supplies the time and the random numbers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,8 @@
-//! Backs up the volumes of a replica, or the output of a program in its container.
+//! Backs up the volumes of a replica, or the output of a command in its container.
 //!
-//! Invariant: a backup is saved only after whatever kept the content consistent has succeeded to its end.
-//! Deliberately not here: stopping the container (the masters).
+//! Invariant: a backup is saved only after the mechanism that keeps its content consistent has completed successfully.
+//!
+//! If the container has to be stopped for the backup, the masters stop it.
 
 use std::{fs, path::Path};
 

@@ -1,11 +1,12 @@
-//! Copies a volume: saves its content in the repository, and creates a new volume from it, on this node or on another one.
+//! Copies a volume: saves its content to the repository, and creates a new volume from it on this node or another one.
 //!
-//! The new content is written into the folder [`UNFINISHED`] beside the one that containers see, and changes its place when
-//! it is complete.
+//! The new content is written to the directory [`UNFINISHED`], next to the one that containers mount, and is moved into
+//! place when it is complete.
 //!
-//! Invariant: a new volume is complete, or it does not exist. If the agent is killed, the folder shows its next start what
-//! to remove. No volume that has other content is removed.
-//! Deliberately not here: which volumes are copied, and deleting the saved content (the masters).
+//! Invariant: a new volume is either complete or does not exist. If the agent is killed, that directory marks what to
+//! remove at the next start. A volume with any other content is never removed.
+//!
+//! The masters decide which volumes are copied, and have the saved content deleted afterwards.
 
 use std::{
     fs,

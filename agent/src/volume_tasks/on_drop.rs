@@ -1,6 +1,6 @@
-//! Work that must happen even if the task around it is cancelled.
+//! Cleanup that must run even if the surrounding task is cancelled.
 //!
-//! Invariant: the agent ends only after the work, because its tracker knows of it.
+//! Invariant: the cleanup is registered with the agent's task tracker, so the agent does not exit before it finishes.
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -17,7 +17,7 @@ impl OnDrop {
         Self { tracker: tracker.clone(), work: Some(Box::pin(work)) }
     }
 
-    /// Does the work now. It goes on if the caller is cancelled.
+    /// Runs the work now. It continues if the caller is cancelled.
     pub(super) async fn run(mut self) {
         if let Some(work) = self.work.take() {
             // The task can only be cancelled with the whole runtime.

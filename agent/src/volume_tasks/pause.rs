@@ -1,7 +1,8 @@
-//! Freezes a container while its volumes are copied.
+//! Pauses a container while its volumes are copied.
 //!
-//! Invariant: a container that was paused continues, whatever ends the task. The task that pauses it is never cancelled,
-//! and its id is on disk before, so that an agent that was killed continues it at its next start.
+//! Invariant: a paused container is always resumed, however the task terminates. The task that pauses it is never
+//! cancelled. The container id is persisted first, so that an agent that was killed resumes the container at its next
+//! start.
 
 use std::{
     collections::BTreeSet,

@@ -1,8 +1,9 @@
-//! Runs `skein-volumes`, which reads and writes repositories of backups.
+//! Runs `skein-volumes`, which reads and writes backup repositories.
 //!
-//! Invariant: the process gets the password on its standard input, and nothing of the agent's environment. It is killed
-//! when its [`Output`] is dropped.
-//! Deliberately not here: what the messages mean (`skein_volumes_protocol`).
+//! Invariant: the process receives the password on standard input, and does not inherit the agent's environment. It is
+//! killed when its [`Output`] is dropped.
+//!
+//! See `skein_volumes_protocol` for the messages.
 
 use std::{io, path::Path, process::Stdio};
 
@@ -29,7 +30,7 @@ pub(super) struct Output {
     complaint: JoinHandle<String>,
 }
 
-/// What the process says about its task.
+/// What the process reports about its task.
 pub(super) enum Event {
     /// All volumes have been read.
     Copied,

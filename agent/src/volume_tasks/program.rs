@@ -1,6 +1,6 @@
-//! Runs a user's program in a container, for a consistent backup or a restore.
+//! Runs a user-defined command in a container, for a consistent backup or for a restore.
 //!
-//! Invariant: the program ends with its task. Only exit code 0 means that it did its work.
+//! Invariant: the command is terminated with its task. Only exit code 0 counts as success.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// Starts the program. Without an input it reads nothing.
+    /// Starts the command. Without an input it reads nothing.
     pub(super) async fn start(
         node: &Node,
         container: Option<&str>,
@@ -60,7 +60,7 @@ impl Program {
         Ok(Self { runtime, id, words, output, input, complaint, ender })
     }
 
-    /// Returns the next part of its output; `None` = it has ended.
+    /// Returns the next chunk of its output; `None` = EOF.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, String> {
         while let Some(part) = self.output.next().await {
             match part.map_err(|error| format!("`{}`: {error}", self.words))? {
@@ -89,7 +89,7 @@ impl Program {
         ))
     }
 
-    /// Returns when its output has ended.
+    /// Reads its output until EOF.
     pub(super) async fn read_all(&mut self) -> Result<(), String> {
         while self.next().await?.is_some() {}
         Ok(())

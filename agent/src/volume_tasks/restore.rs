@@ -1,11 +1,12 @@
-//! Restores volumes from a backup, or passes a saved output to a program in the container.
+//! Restores volumes from a backup, or pipes a saved command output to a command in the container.
 //!
-//! The backup is written beside the present content. Only when it is complete do the folders change places: the present
-//! content becomes a volume of its own, and the restored one takes its place.
+//! The backup is written next to the current content. The directories are swapped only when it is complete: the current
+//! content becomes a separate volume, and the restored content takes its place.
 //!
-//! Invariant: no content that was in a volume is ever deleted. Until the whole backup has been written, a restore that
-//! fails or is cancelled changes no volume.
-//! Deliberately not here: stopping the instance and starting it again (the masters).
+//! Invariant: existing volume content is never deleted. A restore that fails or is cancelled before the whole backup
+//! has been written leaves all volumes unchanged.
+//!
+//! The masters stop the instance and restart it.
 
 use std::{
     fs, io,
@@ -31,7 +32,7 @@ use crate::runtime::{ContainerRuntime, VolumeView};
 /// interrupted restore left can be deleted.
 const UNFINISHED: &str = "restoring";
 
-/// Returns the volumes that have the earlier content. A failure says whether some volumes have been replaced.
+/// Returns the volumes that hold the previous content. An error states whether some volumes have already been replaced.
 pub(super) async fn restore(
     node: &Node,
     repository: Repository,

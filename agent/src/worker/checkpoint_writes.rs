@@ -1,11 +1,15 @@
 //! Decides when the checkpoint is written.
 //!
-//! Invariant: there is one write at a time, outside the async threads, always of the newest state. Writing delays no
-//! container: if a checkpoint lacks the last moments, the engine's labels and the next session's full set make up for
-//! it. Only two things wait for the disk. A new leader is obeyed after its term is on disk: otherwise a deposed leader
-//! might be obeyed after a crash. An instance's end is reported after it is on disk: otherwise a restarted agent, which
-//! does not know of the request to stop, might start an instance that the masters believe ended.
-//! Deliberately not here: the file (`checkpoint`).
+//! Invariant: only one write runs at a time, outside the async threads, and it always saves the latest state. Writing
+//! never delays a container: if a checkpoint misses the most recent changes, they are recovered from the engine's
+//! labels and the next session's full set of assignments. Only two things wait for the disk:
+//!
+//! - Assignments from a new leader are followed only after its term is persisted. Otherwise the agent might follow a
+//!   deposed leader after a crash.
+//! - An instance's termination is reported only after it is persisted. Otherwise a restarted agent, unaware of the stop
+//!   request, might start an instance that the masters consider terminated.
+//!
+//! See `checkpoint` for the file itself.
 
 use std::{
     io,
@@ -76,7 +80,7 @@ impl CheckpointWriter {
         self.version
     }
 
-    /// Returns the newest version that need not be waited for any more.
+    /// Returns the latest version that no longer has to be waited for.
     pub(super) fn settled(&self) -> u64 {
         self.durable.max(self.excused)
     }
@@ -98,7 +102,7 @@ impl CheckpointWriter {
         self.writing = Some((self.version, write));
     }
 
-    /// Returns when a write has ended; never while there is none.
+    /// Returns when a write has finished. Never returns while no write is in progress.
     pub(super) async fn written(&mut self) {
         let Some((version, writing)) = &mut self.writing else { return std::future::pending().await };
         let outcome = writing.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
@@ -127,7 +131,7 @@ impl CheckpointWriter {
         }
     }
 
-    /// Writes the last state when the agent ends.
+    /// Writes the final state when the agent stops.
     pub(super) async fn close(mut self, state: impl FnOnce() -> Checkpoint) {
         if self.writing.is_some() {
             self.written().await;

@@ -1,9 +1,10 @@
-//! Looks at the engine's containers: after each event, and regularly.
+//! Inspects the engine's containers after each event, and lists them periodically.
 //!
-//! Invariant: after each event a look begins that is later than the event. At most one list and one look per container
-//! are in flight. A change without an event (because the event was lost, or a container was created outside the agent)
-//! is found by the next list.
-//! Deliberately not here: what to make of what is seen (`agent/core`).
+//! Invariant: every event is followed by an inspection that starts after the event. At most one list call, and one
+//! inspection per container, are in flight. A change without an event (because the event was lost, or a container was
+//! created outside the agent) is found by the next list call.
+//!
+//! See `agent/core` for how observations are interpreted.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,7 +29,7 @@ const RETRY_LONGEST: Duration = Duration::from_secs(5);
 pub(super) enum Sight {
     Listed(ContainerList),
     Glanced(ContainerCheck),
-    /// The engine did not answer before, and does now.
+    /// The engine was unresponsive and has recovered.
     Back(ContainerList),
     /// Nothing new.
     Nothing,

@@ -1,8 +1,10 @@
-//! Publishes what the node holds to the rest of the agent.
+//! Publishes the node's instances to the rest of the agent.
 //!
-//! Invariant: level-triggered. A reader that was away compares what it reported with the current state, and reports the
-//! difference. No report is ever queued, and none can be lost. An instance that is no longer listed has left no trace.
-//! Deliberately not here: sending (`session`).
+//! Invariant: level-triggered. A reader that has fallen behind compares what it last reported with the current state,
+//! and reports the difference, so reports are never queued or lost. An instance that is no longer listed has been
+//! cleaned up completely.
+//!
+//! See `session` for how reports are sent.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -73,9 +75,9 @@ impl Publisher {
         self.holdings.send_if_modified(|holdings| !std::mem::replace(&mut holdings.complete, true));
     }
 
-    /// Holds back ends and new attempts among `changed` until `version` is on disk. Returns whether there are any. If
-    /// the agent lost an attempt that the masters know, it would run an earlier one, and the masters would have that
-    /// ended although it runs.
+    /// Holds back the terminations and new attempts among `changed` until `version` is on disk. Returns whether there
+    /// are any. If the agent lost an attempt that the masters know about, it would run an earlier one, which the
+    /// masters would consider terminated although it is running.
     pub(super) fn hold_back(&mut self, state: &NodeState, changed: &[InstanceId], version: u64) -> bool {
         let known = self.holdings.borrow();
         let waits = changed.iter().filter(|id| {

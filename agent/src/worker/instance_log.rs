@@ -1,6 +1,6 @@
-//! Logs what matters to users: instances that became ready, restart, or ended.
+//! Logs the events that matter to users: an instance became ready, is restarting, or terminated.
 //!
-//! Invariant: each event is logged once. Steps in between are not logged.
+//! Invariant: each event is logged once. Intermediate steps are not logged.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tests of the worker with the in-memory engine, under a clock that the test moves.
+//! Tests of the worker with the in-memory engine and a clock that the test advances.
 
 use std::{path::Path, time::Duration};
 

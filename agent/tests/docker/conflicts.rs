@@ -1,4 +1,4 @@
-//! Names, ports, paths and containers that other users of this machine hold are not touched.
+//! Tests that names, ports, paths and containers that belong to other users of this machine are left alone.
 
 use std::{collections::HashMap, net::TcpListener};
 

@@ -1,4 +1,4 @@
-//! What ended a container, and which image it uses when it starts again.
+//! Tests of why a container exited, and of which image it uses when it restarts.
 
 use std::time::Duration;
 

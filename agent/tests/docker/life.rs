@@ -1,4 +1,4 @@
-//! The steps of a container's life, each of them twice, and the ways it ends.
+//! Tests of each step of the container lifecycle, run twice for idempotence, and of the ways a container exits.
 
 use std::time::Duration;
 

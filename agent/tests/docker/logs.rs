@@ -1,4 +1,4 @@
-//! What containers write.
+//! Tests of container logs.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! The Docker runtime against a real daemon.
+//! Tests of the Docker runtime against a real daemon.
 //!
-//! Invariant: every container made here carries a cluster id of its own test and is removed
-//! at its end, also after a panic. Without a daemon, or without the sample image, every test
-//! fails and says what to do.
+//! Invariant: every container is labelled with a cluster id unique to its test, and is removed when the test finishes,
+//! even after a panic. Without a daemon or the sample image, every test fails with setup instructions.
 
 // clippy.toml allows these in tests only inside `#[test]` functions, not in what they share.
 #![allow(clippy::expect_used)]

@@ -1,4 +1,4 @@
-//! Every field of a spec arrives in the engine.
+//! Tests that every field of a spec reaches the engine.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A whole agent, controlled by a scripted master, that probes containers of the sample.
+//! Tests of a complete agent that probes containers of the sample image, controlled by a scripted master.
 
 use std::{path::Path, time::Duration};
 

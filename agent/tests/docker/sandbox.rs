@@ -1,4 +1,4 @@
-//! A cluster id and a node id that no other test uses, and the removal of everything that was created under them.
+//! Gives each test a unique cluster id and node id, and removes everything that was created under them.
 
 use std::{
     future::Future,

@@ -1,4 +1,4 @@
-//! The stream of events.
+//! Tests of the engine's event stream.
 
 use std::time::Duration;
 

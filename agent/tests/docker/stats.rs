@@ -1,4 +1,4 @@
-//! Counters of containers.
+//! Tests of container usage counters.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Named volumes, and containers that stand still.
+//! Tests of named volumes and paused containers.
 
 use skein_agent::runtime::{ContainerRuntime, VolumeRuntime, VolumeView};
 use skein_common::service::{Mount, MountKind, MountOptions};

@@ -1,4 +1,4 @@
-//! A service without instances gets a request: the leader learns of it before the next heartbeat is due.
+//! Tests that the leader learns of a request to a service without instances before the next heartbeat is due.
 
 use std::{net::Ipv4Addr, time::Duration};
 

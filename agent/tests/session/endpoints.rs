@@ -1,4 +1,4 @@
-//! The endpoints that a node uses when a master sends invalid ones, and when there is no master at all.
+//! Tests of which endpoints a node uses when a master sends invalid ones, and when there is no master at all.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! What a scripted master knows of join tokens and nodes' keys.
+//! The join tokens and node keys known to a scripted master.
 
 use std::{
     collections::HashMap,

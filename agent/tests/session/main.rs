@@ -1,6 +1,6 @@
-//! Tests of the whole agent against a master that follows a script, with the in-memory engine.
+//! Tests of the complete agent against a scripted master, with the in-memory engine.
 //!
-//! These tests cover streams, files and tasks. What an agent decides is tested in `agent/core`.
+//! These tests cover streams, files and tasks. The agent's decisions are tested in `agent/core`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // helper functions too
 

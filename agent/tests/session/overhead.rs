@@ -1,7 +1,7 @@
-//! What the agent adds to the engine's own time, in one run: an assignment on the stream → Ready
-//! on the stream, beside create + start alone; and a killed container → its replacement.
+//! Measures the agent's overhead over the engine in a single run: the time from an assignment to its Ready report,
+//! compared with a bare create and start, and the time from killing a container to its replacement.
 //!
-//! A measurement, not a check: figures of a shared machine mean something only side by side.
+//! This is a measurement, not a check: on a shared machine, timings are meaningful only relative to each other.
 
 use std::{process::Command, time::Instant};
 

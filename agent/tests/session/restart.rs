@@ -1,4 +1,5 @@
-//! Restarts the agent's process as systemd does, with the sockets that the last one stored, while clients send requests.
+//! Restarts the agent process as systemd does, passing on the sockets that the previous process stored, while clients
+//! send requests.
 
 use std::{
     io::{self, IoSliceMut},

@@ -1,6 +1,7 @@
-//! A master that does what the test says, message by message, over real gRPC.
+//! A mock master that the test scripts message by message, over real gRPC.
 //!
-//! Invariant: every wait ends, either with the expected message or with a panic that names the one that came instead.
+//! Invariant: every wait is bounded. It either returns the expected message or panics and shows the message that
+//! arrived instead.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Secrets as files in the node's memory.
+//! Tests of secrets as files on the node's in-memory file system.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,5 @@
-//! Joining a cluster that has a cluster key, and the node's own key: over TLS, with a master that knows tokens and keys.
+//! Tests of node keys and of joining a cluster that has a cluster key, over TLS, against a master that checks tokens
+//! and keys.
 
 use std::{
     fs, io,

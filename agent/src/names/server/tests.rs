@@ -1,4 +1,4 @@
-//! Tests with real sockets: which container asks, which names are known, and which are not.
+//! Tests with real sockets: which container sent a query, and which names resolve.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

@@ -1,10 +1,11 @@
-//! The addresses of the node at which the ports of containers are bound.
+//! The node addresses that container ports are bound to.
 //!
-//! Invariant: virtual addresses of services belong to the balancer. No container is bound to them, nor to all addresses
-//! at once while this node has any: a container with port 80 in host mode would answer for every service. Ports that
-//! only balancers use are bound to the address where balancers connect, and if possible to no other. IPv4 only, because
-//! each address costs a process of the engine.
-//! Deliberately not here: which ports (`exposed`, and the masters).
+//! Invariant: the virtual addresses of services belong to the balancer. A container is never bound to them, nor to the
+//! wildcard address while this node has any: a container with port 80 in host mode would receive the traffic of every
+//! service. Ports that only balancers use are bound to the address that balancers connect to, and if possible to no
+//! other. Only IPv4 is used, because the engine runs one process per bound address.
+//!
+//! The masters and `exposed` decide which ports are bound.
 
 use std::{
     net::{IpAddr, Ipv4Addr, UdpSocket},

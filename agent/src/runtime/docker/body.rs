@@ -1,8 +1,9 @@
-//! Builds the engine's description of a new container.
+//! Builds the request body for creating a container.
 //!
-//! Invariant: pure; the same configuration always gives the same body. The agent handles restarts itself (policy `no`).
-//! If the spec leaves a limit open that could exhaust the node, it is set.
-//! Deliberately not here: its ports (`bind_addresses`), its output (`output`), the call itself (`docker`).
+//! Invariant: pure; the same configuration always produces the same body. The agent handles restarts itself (restart
+//! policy `no`). If the spec omits a limit that protects the node from resource exhaustion, a default is set.
+//!
+//! See `bind_addresses` for ports and `output` for logging options.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -72,7 +73,7 @@ pub(super) fn body(
     }
 }
 
-/// Rounded up: the engine knows seconds only, and 0 means SIGKILL at once.
+/// Rounds up, because the engine supports only whole seconds and 0 means an immediate SIGKILL.
 pub(super) fn whole_seconds(grace: Duration) -> i32 {
     let seconds = grace.as_secs() + u64::from(grace.subsec_nanos() > 0);
     i32::try_from(seconds).unwrap_or(i32::MAX)

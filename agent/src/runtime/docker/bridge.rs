@@ -1,9 +1,9 @@
-//! Checks whether the engine's own network keeps its hardware address.
+//! Checks whether the engine's default bridge has a stable MAC address.
 //!
-//! Docker 20.10 on a new kernel leaves its bridge with the lowest address of its ports. When the container with that
-//! port is removed, the bridge's address changes. The other containers keep sending to the old address until their ARP
-//! entry expires (seconds), and their connections stall. The agent only warns, because the bridge belongs to the
-//! engine.
+//! With Docker 20.10 on a recent kernel, the bridge takes the lowest MAC address among its ports. When the container on
+//! that port is removed, the bridge's address changes. The other containers keep sending to the old address until their
+//! ARP entry expires (within seconds), and their connections stall. The agent only logs a warning, because the bridge
+//! belongs to the engine.
 
 use std::{fs, path::Path};
 

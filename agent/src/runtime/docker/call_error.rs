@@ -1,8 +1,9 @@
-//! Why a call to the engine failed, and what that means for its step.
+//! Classifies failed engine calls and maps them to step errors.
 //!
-//! Invariant: a missing answer, and an answer of an engine that is shutting down, is `Unavailable` whatever the call
-//! was: nothing is concluded from it about the container.
-//! Deliberately not here: what to do next (`agent/core`).
+//! Invariant: a missing response, or a response from an engine that is shutting down, is `Unavailable` for every kind
+//! of call, and implies nothing about the container.
+//!
+//! See `agent/core` for how the agent reacts.
 
 use bollard::errors::Error as BollardError;
 
@@ -14,13 +15,13 @@ const LONGEST_MESSAGE: usize = 512;
 /// A failed call, before its meaning for the caller is known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CallError {
-    /// Refused, reset, ended early, or timed out.
+    /// The connection was refused, reset or closed early, or the call timed out.
     #[error("{0}")]
     NoAnswer(String),
-    /// The engine's answer.
+    /// The engine responded with an error.
     #[error("{message}")]
     Refused { status: u16, message: String },
-    /// An answer in another format than its API promises.
+    /// The response does not have the format that the API specifies.
     #[error("unreadable answer: {0}")]
     Unreadable(String),
 }

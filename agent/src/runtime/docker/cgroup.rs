@@ -1,13 +1,12 @@
-//! Counters of one container straight from the kernel: its control group and its interfaces.
+//! Reads a container's counters directly from the kernel: its cgroup and its network interfaces.
 //!
-//! Why not the engine's stats: measured on Docker 20.10 with 50 containers, one sample costs
-//! the machine 8 ms of CPU there (client, dockerd, containerd, shim) and often answers only
-//! after a second; here it costs 0.1 ms. At 50 containers every 10 s that is 4 % of a core
-//! against 0.05 %. The engine is asked only where the kernel cannot be (another machine,
-//! no permission, a layout not known here).
+//! This is much cheaper than the engine's stats API. Measured on Docker 20.10 with 50 containers, one sample from that
+//! API costs 8 ms of CPU time (client, dockerd, containerd, shim) and often takes a second, compared with 0.1 ms here.
+//! With 50 containers sampled every 10 s, that is 4 % of a core instead of 0.05 %. The engine is queried only if the
+//! counters cannot be read from the kernel (remote engine, missing permission, unknown cgroup layout).
 //!
-//! Invariant: CPU time, memory and traffic are all or nothing: `None` when one cannot be read. The rest depends on the
-//! kernel and its controllers, and is `None` by itself.
+//! Invariant: CPU time, memory and traffic are all or nothing: the result is `None` if any of them cannot be read. The
+//! other counters depend on the kernel and its controllers, and can be `None` individually.
 
 use std::{
     fs,
@@ -26,7 +25,7 @@ const CONTAINER_ID_LENGTH: usize = 64;
 /// The kernel's two versions of control groups, at their usual mount points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Version {
-    /// One tree for each controller (also if there is a v2 tree beside them: "hybrid").
+    /// One hierarchy per controller (even if a v2 hierarchy also exists: "hybrid" mode).
     One,
     Two,
 }

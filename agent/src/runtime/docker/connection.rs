@@ -1,9 +1,10 @@
-//! The connection to the engine: opened when first needed, with a negotiated API version and a time limit for each
-//! call.
+//! The connection to the engine: opened lazily, with a negotiated API version and a timeout for each call.
 //!
-//! Invariant: no call exceeds its limit, whatever the engine does. The engine need not run when the agent starts.
-//! Deliberately not here: what an answer means (`call_error`), keeping connections open (opening one over a unix socket
-//! takes some 50 µs, and a kept one fails the first call after a restart).
+//! Invariant: no call exceeds its timeout, regardless of what the engine does. The engine does not have to be running
+//! when the agent starts.
+//!
+//! Connections are not pooled: opening one over a Unix socket takes about 50 µs, and a pooled connection would fail the
+//! first call after an engine restart. See `call_error` for how failures are classified.
 
 use std::{
     future::Future,
@@ -42,14 +43,14 @@ pub struct Limits {
     pub read: Duration,
     /// For create and remove. A stop has this in addition to its grace period.
     pub change: Duration,
-    /// For start, which does the most: 2 s each when two busy cores start eight at a time. Also for inspecting one
-    /// container, because the engine answers only after the container's start.
+    /// For start, the most expensive call: 2 s each when two busy cores start eight containers concurrently. Also for
+    /// inspecting a container, because the engine responds only after that container has started.
     pub start: Duration,
     /// A pull without any progress for this long has failed.
     pub pull_idle: Duration,
-    /// The interval of checks whether the engine still answers, while waiting for events.
+    /// The interval between pings to the engine while waiting for events.
     pub ping_every: Duration,
-    /// The longest wait between two attempts to reach an engine that does not answer.
+    /// The maximum delay between two attempts to reach an unresponsive engine.
     pub reconnect: Duration,
 }
 
@@ -126,7 +127,7 @@ impl Connection {
         }
     }
 
-    /// Returns the client, after negotiating a version with the engine that answers now.
+    /// Returns the client, after negotiating an API version with the currently running engine.
     pub async fn docker(&self) -> Result<Docker, CallError> {
         if let Some(docker) = self.lock().as_ref() {
             return Ok(docker.clone());
@@ -147,7 +148,7 @@ impl Connection {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Identifies the engine that answers now. What is known of the engine is valid while this number stays the same.
+    /// Identifies the currently running engine. Cached facts about the engine are valid while this number is unchanged.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }

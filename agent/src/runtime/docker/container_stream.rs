@@ -1,8 +1,9 @@
-//! Connects to ports, files and the main processes of running containers.
+//! Connects to the ports, files and main processes of running containers.
 //!
-//! Files travel as tar archives that the engine itself writes and reads, so an image needs no `tar`.
-//! Invariant: nothing is read ahead, so a slow reader delays only its own stream. When a stream is dropped, its
-//! connection closes.
+//! Files are transferred as tar archives that the engine itself writes and reads, so the image does not need `tar`.
+//!
+//! Invariant: nothing is read ahead, so a slow reader delays only its own stream. Dropping a stream closes its
+//! connection.
 
 use std::{
     future::ready,
@@ -78,7 +79,7 @@ const fn output(bytes: Bytes) -> ExecOutput {
     ExecOutput { stderr: false, bytes }
 }
 
-/// Reads a file or folder.
+/// Reads a file or directory.
 pub(super) async fn from_path(
     connection: &Connection,
     id: &str,
@@ -101,7 +102,7 @@ pub(super) async fn from_path(
     Ok(stream(output.try_flatten(), sink()))
 }
 
-/// Extracts an archive into the folder at `path`, or into the one that contains it.
+/// Extracts an archive into the directory at `path`, or into its parent directory.
 pub(super) async fn to_path(
     connection: &Connection,
     id: &str,

@@ -1,8 +1,9 @@
-//! The generic resources assigned to an instance, in the engine's terms.
+//! Translates the generic resources assigned to an instance into engine options.
 //!
-//! Invariant: pure. A container learns the numbers of its devices from its environment, as in Swarm. If the agent knows
-//! the files of these devices, the container gets them, and no others.
-//! Deliberately not here: which instance gets which device (the scheduler).
+//! Invariant: pure. As in Swarm, a container receives its device numbers in environment variables. If the agent knows
+//! the device files of these devices, the container gets access to those files and no others.
+//!
+//! The scheduler decides which instance gets which device.
 
 use std::collections::BTreeMap;
 

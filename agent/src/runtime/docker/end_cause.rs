@@ -1,10 +1,12 @@
-//! Finds out what ended a container: its own program, or something else.
+//! Determines whether a container exited on its own or was stopped externally.
 //!
-//! The engine does not write that into a container's state. It remembers its last 256 events, among them every signal
-//! that it sent. It also creates its default network anew at each start, so the network's age is that of the engine.
+//! The engine does not record this in the container's state. However, it keeps its last 256 events, which include every
+//! signal that it sent. It also recreates its default network at each start, so the network's age is the engine's
+//! uptime.
 //!
-//! Invariant: nothing is concluded while the engine does not answer. A verdict about one end never changes.
-//! Deliberately not here: what the facts mean (`agent_core::interruption`).
+//! Invariant: no conclusion is drawn while the engine is unresponsive. The verdict for a given exit never changes.
+//!
+//! See `agent_core::interruption` for how these facts are interpreted.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -31,7 +33,7 @@ const KILL: &str = "9";
 /// Past events arrive at once. If the engine's clock is behind, it would continue with current events.
 const PAST_WITHIN: Duration = Duration::from_secs(1);
 
-/// Verdicts about ends, so that each end is examined only once. Cheap to clone.
+/// Cached exit causes, so that each exit is examined only once. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ends(Arc<Mutex<HashMap<String, EndedBy>>>);
 
@@ -39,7 +41,7 @@ pub(super) struct Ends(Arc<Mutex<HashMap<String, EndedBy>>>);
 enum EndedBy {
     /// The agent stopped it.
     Ours,
-    /// The time of the end, because a container can be started again; and what ended it.
+    /// The time of the exit (a container can be started again), and its cause.
     Known(Timestamp, Option<Interruption>),
 }
 
@@ -55,7 +57,7 @@ impl Ends {
         self.lock().retain(|id, _| ids.contains(id.as_str()));
     }
 
-    /// Finds out what ended a container that no longer runs.
+    /// Determines why a container is no longer running.
     pub(super) async fn explain(
         &self,
         connection: &Connection,

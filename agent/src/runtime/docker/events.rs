@@ -1,8 +1,11 @@
-//! The engine's events about our containers, as one stream without end.
+//! The engine's events for our containers, as one endless stream.
 //!
-//! Invariant: between `Reconnected` and the next `Unavailable` no event is missed, because the engine is asked for all
-//! events since shortly before it answered. An event may arrive twice. Regular pings detect a daemon that hangs.
-//! Deliberately not here: what changed (the reader inspects the container), when to list (`Reconnected` says so).
+//! Invariant: no event is missed between `Reconnected` and the next `Unavailable`, because the subscription starts
+//! shortly before the time at which the engine responded. An event may be delivered twice. Periodic pings detect a hung
+//! daemon.
+//!
+//! Events do not describe what changed: the consumer inspects the container, and lists all containers after
+//! `Reconnected`.
 
 use std::{
     collections::HashMap,
@@ -40,7 +43,7 @@ struct Events {
 }
 
 enum State {
-    /// Not subscribed; `told`: `Unavailable` was sent.
+    /// Not subscribed. `told` is true once `Unavailable` has been sent.
     Away {
         told: bool,
         retry: Duration,

@@ -1,10 +1,11 @@
-//! Runs commands in running containers, and connects to their main processes.
+//! Runs commands in running containers, and attaches to their main processes.
 //!
-//! Invariant: output is passed on as it arrives, in pieces of at most [`PIECE`]. Nothing is read ahead, so a slow
-//! reader delays only its command. Every other call is bounded in time. Only processes of the command's own container
-//! are ever signalled.
-//! Why the upgraded connection is our own: if the first byte of a terminal's output is 0, 1 or 2, bollard's reader
-//! takes it for the header of a frame, and then collects up to 4 GiB before it continues.
+//! Invariant: output is forwarded as it arrives, in chunks of at most [`PIECE`]. Nothing is read ahead, so a slow
+//! reader delays only its own command. Every other call has a timeout. Signals are only ever sent to processes in the
+//! command's own container.
+//!
+//! This module handles the upgraded connection itself: if the first byte of a terminal's output is 0, 1 or 2, bollard's
+//! reader mistakes it for a frame header and buffers up to 4 GiB before it continues.
 
 use std::{fs, io, time::Duration};
 
@@ -207,7 +208,7 @@ pub(super) async fn resize(
     answer.map_err(|error| error.on_change(exec))
 }
 
-/// Returns the exit code as soon as the engine knows it. The output has ended before.
+/// Returns the exit code as soon as the engine knows it. Called after the output has reached EOF.
 pub(super) async fn exit(connection: &Connection, exec: &str) -> Result<i32, RuntimeError> {
     let deadline = Instant::now() + connection.limits.read;
     loop {
@@ -222,7 +223,7 @@ pub(super) async fn exit(connection: &Connection, exec: &str) -> Result<i32, Run
     }
 }
 
-/// Ends the command, as far as its processes are visible from here.
+/// Terminates the command, as far as its processes are visible to the agent.
 pub(super) async fn end(connection: &Connection, exec: &str) -> Result<(), RuntimeError> {
     for signal in [Signal::HUP, Signal::KILL] {
         let (mut sent, deadline) = (false, Instant::now() + GRACE);

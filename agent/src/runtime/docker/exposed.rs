@@ -1,9 +1,10 @@
-//! Ports that an image exposes and the service does not declare. Other containers reach them by the service's name all
-//! the same.
+//! Ports that an image exposes but the service does not declare. Other containers can still reach them through the
+//! service name.
 //!
-//! Invariant: declared ports stay where the masters want them. For the others the engine chooses a port of the node, or
-//! they get the one that the last attempt had.
-//! Deliberately not here: where they are bound (`bind_addresses`), how they are reported (`agent/core`).
+//! Invariant: declared ports are bound as the masters specify. Every other port gets the host port of the previous
+//! attempt, or one that the engine chooses.
+//!
+//! See `bind_addresses` for the addresses they are bound to, and `agent/core` for how they are reported.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ fn choose(keys: &[String], declared: &[PortBinding], before: &[PortBinding]) -> 
     bound.collect()
 }
 
-/// Parses `5432/tcp`, as the engine writes it. SCTP is left out, because the balancer does not support it.
+/// Parses `5432/tcp`, as the engine writes it. SCTP is ignored, because the balancer does not support it.
 pub(super) fn read(key: &str) -> Option<(u16, Protocol)> {
     let (port, protocol) = key.split_once('/').unwrap_or((key, "tcp"));
     let protocol = match protocol {

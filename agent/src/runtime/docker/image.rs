@@ -1,8 +1,9 @@
 //! Chooses the image that a container is created from.
 //!
-//! Invariant: a restart runs the image that ran before, even if its name refers to another one by now or was removed.
-//! The name decides again only if that image is gone from the node.
-//! Deliberately not here: pulling (`pull`), which images are to be removed (`images`).
+//! Invariant: a restart uses the same image as before, even if its tag has since been moved or removed. The name is
+//! resolved again only if that image is no longer on the node.
+//!
+//! See `pull` for pulling images and `images` for removing them.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -68,7 +69,7 @@ pub(super) async fn inspect(
     }
 }
 
-/// All images and the engine's folder.
+/// Returns all images and the engine's directory.
 pub(super) async fn list(connection: &Connection) -> Result<ImageStore, RuntimeError> {
     let limit = connection.limits.read;
     let answer = connection

@@ -1,7 +1,7 @@
 //! Docker labels that identify a container's owner, instance and attempt.
 //!
-//! Invariant: a container without this owner's cluster *and* node label is foreign, and nothing in `docker` acts on it.
-//! `read` returns what `write` wrote.
+//! Invariant: a container that does not have both the owner's cluster label and its node label is foreign, and nothing
+//! in `docker` acts on it. `read` returns what `write` wrote.
 
 use std::{collections::HashMap, str::FromStr};
 
@@ -37,7 +37,8 @@ pub(super) fn write(labels: &mut HashMap<String, String>, owner: Owner, identity
     labels.extend(ours.map(|(name, value)| (name.to_owned(), value)));
 }
 
-/// Returns values of the engine's `label` filter that select the owner's containers, or only those of one instance.
+/// Returns values for the engine's `label` filter that select the owner's containers, or only one instance's
+/// containers.
 pub(super) fn filter(owner: Owner, only: Option<InstanceId>) -> Vec<String> {
     let owners = [format!("{CLUSTER}={}", owner.cluster), format!("{NODE}={}", owner.node)];
     owners.into_iter().chain(only.map(|instance| format!("{INSTANCE}={instance}"))).collect()

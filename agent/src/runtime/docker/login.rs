@@ -1,8 +1,9 @@
 //! The registry credentials that `docker login` has stored on this node.
 //!
-//! Invariant: they are read at each pull, so that a login applies at once, and are neither kept nor logged. If the file
-//! cannot be read, this is logged once, and images are pulled anonymously.
-//! Deliberately not here: programs that keep credentials (`credsStore`, `credHelpers`), which belong to a desktop.
+//! Invariant: they are read for each pull, so that a new login takes effect immediately, and are neither cached nor
+//! logged. If the file cannot be read, this is logged once, and images are pulled anonymously.
+//!
+//! Credential helpers (`credsStore`, `credHelpers`) are not supported, because they are meant for desktops.
 
 use std::{
     collections::BTreeMap,

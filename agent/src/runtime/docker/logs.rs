@@ -1,8 +1,9 @@
-//! What a container wrote, cut into lines.
+//! Splits a container's output into lines.
 //!
-//! Invariant: memory is bounded: a line longer than [`LONGEST_LINE`] comes in parts of that
-//! size. A line carries the time its first piece was written; stdout and stderr never mix.
-//! Deliberately not here: where the engine keeps it (`output`).
+//! Invariant: memory is bounded, because a line longer than [`LONGEST_LINE`] is split into parts of that size. A line
+//! has the timestamp of its first chunk. stdout and stderr are never mixed.
+//!
+//! See `output` for where the engine stores logs.
 
 use std::{collections::VecDeque, time::Duration};
 

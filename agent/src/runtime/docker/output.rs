@@ -1,12 +1,13 @@
-//! Where a container's output goes, and how much of it the node keeps.
+//! Where a container's output is logged, and how much of it the node retains.
 //!
-//! The engine has its own default (`log-driver` and `log-opts` in its `daemon.json`), which applies if a service sets
-//! nothing else. No call returns those options, so they are read from a container that is created without any setting,
-//! never started, and removed at once.
+//! The engine has its own defaults (`log-driver` and `log-opts` in `daemon.json`), which apply unless a service
+//! overrides them. No API call returns those options, so they are read from a container that is created without any
+//! settings, never started, and removed immediately.
 //!
-//! Invariant: the user's settings apply, whether in the service or in the engine's configuration. If neither limits a
-//! log file, the agent does.
-//! Deliberately not here: reading it (`logs`).
+//! Invariant: the user's settings apply, whether they come from the service or from the engine's configuration. If
+//! neither limits the size of a log file, the agent does.
+//!
+//! See `logs` for reading the output.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -34,7 +35,7 @@ pub(super) struct DefaultLog {
     is_limited: bool,
 }
 
-/// The default of the engine that answers now. Cheap to clone.
+/// The cached default of the currently running engine. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct KnownDefault(Arc<Mutex<Option<(u64, DefaultLog)>>>);
 

@@ -1,7 +1,8 @@
-//! Programs that are run in a container for a short answer.
+//! Runs short commands in a container, such as exec probes, without a terminal.
 //!
-//! Invariant: what a program writes is read to its end, and only its beginning kept.
-//! Deliberately not here: how long it may take (`prober`), terminals.
+//! Invariant: a command's output is read to the end, but only its beginning is kept.
+//!
+//! See `prober` for the timeout.
 
 use bollard::{
     exec::{StartExecOptions, StartExecResults},

@@ -1,9 +1,10 @@
 //! Pulls an image.
 //!
-//! Invariant: a pull without progress for `Limits::pull_idle` has failed; one that makes progress may take as long as
-//! it needs. The engine downloads only a few layers at a time (`max-concurrent-downloads`), so a pull that waits for
-//! others has not failed.
-//! Deliberately not here: retries and their backoff (`agent/core`), where credentials come from (`login`).
+//! Invariant: a pull fails if it makes no progress for `Limits::pull_idle`; otherwise it may take as long as it needs.
+//! The engine downloads only a few layers concurrently (`max-concurrent-downloads`), so a pull that is queued behind
+//! others does not count as stalled.
+//!
+//! See `agent/core` for retries and backoff, and `login` for credentials.
 
 use std::{
     collections::HashMap,

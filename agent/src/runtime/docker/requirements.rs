@@ -1,9 +1,10 @@
-//! Options that an older engine would ignore silently.
+//! Options that an older engine would silently ignore.
 //!
-//! Invariant: a container never runs with less than its service asks for. If this engine lacks an option, the container
-//! is refused, and the error names the version that has it. Why not everything newer than API 1.41:
-//! `healthcheck.start_interval` (1.44) changes nothing that a container sees, only how soon it is known to be healthy,
-//! and Docker ignores it too.
+//! Invariant: a container never runs without an option that its service requires. If this engine lacks the option, the
+//! container is rejected, and the error states the required engine version.
+//!
+//! Not every option newer than API 1.41 is checked: `healthcheck.start_interval` (1.44) only affects how soon a
+//! container is known to be healthy, not the container itself, and Docker also ignores it.
 
 use bollard::ClientVersion;
 use skein_common::service::ContainerSpec;

@@ -1,8 +1,8 @@
-//! Docker's timestamps: RFC 3339 text with up to nine decimals, read to milliseconds.
+//! Parses Docker's timestamps (RFC 3339 with up to nine decimal places) with millisecond precision.
 //!
-//! Invariant: text that is no such timestamp, or lies before 1970 (Docker's
-//! `0001-01-01T00:00:00Z` means "never"), gives `None`.
-//! Deliberately not here: a date library; these two shapes are all the engine writes.
+//! Invariant: an invalid timestamp, or one before 1970 (Docker's `0001-01-01T00:00:00Z` means "never"), yields `None`.
+//!
+//! The engine writes only two forms of timestamp, so a date library is not needed.
 
 use skein_common::Timestamp;
 

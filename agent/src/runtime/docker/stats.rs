@@ -1,7 +1,8 @@
-//! Counters of one container from the engine's stats.
+//! Reads a container's counters from the engine's stats API.
 //!
-//! Invariant: one call, no waiting for a second sample (`one-shot`, API 1.41).
-//! Deliberately not here: rates (`usage`).
+//! Invariant: this takes a single call and does not wait for a second sample (`one-shot`, API 1.41).
+//!
+//! See `usage` for how rates are computed.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Converts the engine's description of a container to ours.
+//! Converts the engine's description of a container to the agent's.
 //!
-//! Invariant: pure. A container that is not the owner's, or whose labels are invalid, gives `None`, so that nothing
-//! acts on it.
+//! Invariant: pure. A container with a different owner or with invalid labels yields `None`, so that nothing acts on
+//! it.
 
 use std::{
     collections::BTreeSet,

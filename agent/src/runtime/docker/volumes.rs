@@ -1,6 +1,4 @@
-//! Docker's volumes, and paused containers.
-//!
-//! Invariant: as in [`VolumeRuntime`].
+//! Implements [`VolumeRuntime`] for Docker: manages volumes and pauses containers. The trait's invariants apply.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -1,8 +1,8 @@
-//! Commands in the fake's containers: `echo`, `cat`, `yes`, `hang`, `hold`, `size`, `false`; all others are
-//! not found.
+//! Commands in fake containers: `echo`, `cat`, `yes`, `hang`, `hold`, `size` and `false`. Any other command is not
+//! found.
 //!
-//! Invariant: a command ends with its container, or when it is ended, in both cases with [`KILLED`]. Output is written
-//! only as fast as it is read.
+//! Invariant: a command exits with [`KILLED`] when it is terminated or its container stops. Output is written only as
+//! fast as it is read.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +44,7 @@ impl Execs {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commands that have not ended.
+    /// The number of commands that have not exited.
     pub(super) fn running(&self) -> usize {
         self.lock().running.values().filter(|one| one.exit.borrow().is_none()).count()
     }

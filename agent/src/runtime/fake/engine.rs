@@ -1,4 +1,4 @@
-//! The state of the fake engine: containers by owner, found by id, in one order.
+//! The state of the fake engine: containers sorted by owner and indexed by id.
 
 use std::collections::{BTreeMap, BTreeSet};
 

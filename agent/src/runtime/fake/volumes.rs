@@ -1,4 +1,4 @@
-//! Volumes of the fake engine: real folders below one that a test names.
+//! Volumes of the fake engine: real directories under a root that the test specifies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ pub(super) struct Volumes {
 }
 
 impl FakeRuntime {
-    /// New volumes get folders below this one.
+    /// Creates the directories of new volumes under `root`.
     pub fn keep_volumes_in(&self, root: &Path) {
         self.engine().volumes.root = Some(root.to_owned());
     }
@@ -55,10 +55,10 @@ impl FakeRuntime {
         Ok(folder)
     }
 
-    /// Creates a volume that is not an agent's.
+    /// Creates a volume that does not belong to an agent.
     ///
     /// # Errors
-    /// Its folder cannot be created.
+    /// Its directory cannot be created.
     pub fn foreign_volume(&self, name: &str) -> io::Result<PathBuf> {
         self.make_volume(None, name, None)
     }

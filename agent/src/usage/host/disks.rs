@@ -1,7 +1,7 @@
-//! `/proc/diskstats`: the activity of block devices.
+//! Parses `/proc/diskstats`, the activity of block devices.
 //!
-//! Invariant: partitions, loop devices and RAM disks are left out. Their activity would be counted twice, or belongs to
-//! no disk.
+//! Invariant: partitions, loop devices and RAM disks are skipped, because their activity would be counted twice or does
+//! not belong to any disk.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ const SECTOR_BYTES: u64 = 512;
 /// Devices in memory, or in a file on another device.
 const NOT_DEVICES: [&str; 4] = ["loop", "ram", "zram", "fd"];
 
-/// Of one device, since the machine began.
+/// The counters of one device since boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskCounters {
     pub reads: u64,
@@ -19,7 +19,7 @@ pub struct DiskCounters {
     pub writes: u64,
     pub written_bytes: u64,
     pub write_time: Duration,
-    /// At least one request was under way.
+    /// The time during which at least one request was in flight.
     pub busy: Duration,
 }
 
@@ -31,7 +31,7 @@ pub struct Disk {
     pub counters: DiskCounters,
 }
 
-/// Devices as a whole. `exists` tells whether there is such a path below `/sys/block`.
+/// Returns whole devices only. `exists` reports whether a path exists under `/sys/block`.
 pub fn parse(text: &str, exists: impl Fn(&str) -> bool) -> Vec<Disk> {
     let devices = text.lines().filter_map(|line| {
         let mut words = line.split_ascii_whitespace().skip(2);

@@ -1,6 +1,6 @@
-//! The file systems that matter to the agent: that of its data, and the machine's root.
+//! The usage of the two file systems that matter to the agent: the one with its data, and the root file system.
 //!
-//! Invariant: no other file system is queried: 50 containers mean 100 mounts, and one of them may hang.
+//! Invariant: no other file system is queried. 50 containers mean 100 mounts, any of which may hang.
 
 use std::{
     fs,
@@ -12,7 +12,7 @@ use rustix::fs::{major, minor, stat, statvfs};
 /// Where one is mounted, found once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
-    /// The folder whose file system this is.
+    /// The directory for which this file system was looked up.
     pub folder: PathBuf,
     pub device: String,
     pub kind: String,
@@ -31,7 +31,7 @@ pub struct FileSystem {
     pub free_files: u64,
 }
 
-/// The file systems of these folders, each once, in their order. A folder that is not there has none.
+/// Returns the file systems of these directories, in order and without duplicates. A missing directory is skipped.
 pub fn mounts(folders: &[&Path]) -> Vec<Mount> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mut found: Vec<(u64, Mount)> = Vec::new();
@@ -60,7 +60,7 @@ fn mount(table: &str, number: &str) -> Option<(String, String, String)> {
 }
 
 impl Mount {
-    /// `None` when it does not answer.
+    /// Returns `None` if the file system cannot be queried.
     pub fn measure(&self) -> Option<FileSystem> {
         let found = statvfs(&self.folder).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);

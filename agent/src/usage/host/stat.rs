@@ -1,4 +1,4 @@
-//! `/proc/stat`: what the processors did, and how many processes there were.
+//! Parses `/proc/stat`: CPU times and process counts.
 
 use skein_common::metric::process::TICKS_PER_SECOND;
 
@@ -11,7 +11,7 @@ const WAITING: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CpuTime([u64; MODES.len()]);
 
-/// Since the machine began.
+/// Counters since boot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stat {
     /// Of all processors together.
@@ -45,7 +45,7 @@ impl CpuTime {
     }
 }
 
-/// A text of another shape is a machine without processors.
+/// Input in an unexpected format yields a machine without CPUs.
 pub fn parse(text: &str) -> Stat {
     let mut stat = Stat::default();
     for line in text.lines() {
