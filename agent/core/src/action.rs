@@ -1,7 +1,8 @@
-//! The steps that an agent asks its container engine to do, and their results.
+//! The steps that an agent requests from its container engine, and their results.
 //!
-//! Invariant: every action may be repeated after a crash; names and ids make it idempotent.
-//! Deliberately not here: carrying actions out, and their time limits (`agent/src/executor`).
+//! Invariant: names and ids make every action idempotent, so it can be retried after a crash.
+//!
+//! See `agent/src/executor` for how actions are executed, and for their timeouts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,10 +47,10 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finished {
     pub action: Action,
-    /// Drawn after the engine answered and before `look` was begun.
+    /// Taken after the engine responded and before `look` started.
     pub at: Sequence,
     pub outcome: Result<Success, RuntimeError>,
-    /// What the engine showed of the instance right after the action, if it answered.
+    /// The engine's view of the instance right after the action, if the engine responded.
     pub look: Option<ContainerList>,
 }
 

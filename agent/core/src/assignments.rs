@@ -1,8 +1,9 @@
 //! The assignments that the masters sent to this node.
 //!
-//! Invariant: the obeyed term never decreases, not even after a restart. Within one session the generation never
-//! decreases. A delta is applied only to the generation that it was made from.
-//! Deliberately not here: what follows from the assignments (`lifecycle`).
+//! Invariant: the accepted term never decreases, even across restarts. Within a session, the generation never
+//! decreases. A delta is applied only to the generation that it was computed from.
+//!
+//! See `lifecycle` for how the agent acts on assignments.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -33,7 +34,7 @@ pub enum UpdateOutcome {
     Accepted,
     /// Already known, or older than what is known: nothing to do.
     Known,
-    /// From a leader that has been superseded: its session must be ended.
+    /// The update comes from a deposed leader, whose session must be closed.
     LowerTerm {
         obeyed: u64,
         offered: u64,
@@ -46,11 +47,11 @@ pub enum UpdateOutcome {
 }
 
 impl Assignments {
-    /// Begins a session with the leader of `term`. Its first set is accepted whatever its generation, because each
-    /// session counts generations anew.
+    /// Starts a session with the leader of `term`. Its first set is accepted regardless of its generation, because each
+    /// session restarts the generation count.
     ///
     /// # Errors
-    /// The verdict `LowerTerm`, if a later leader has been obeyed.
+    /// `LowerTerm`, if a leader with a higher term has already been accepted.
     pub fn begin_session(&mut self, term: u64) -> Result<(), UpdateOutcome> {
         self.check_term(term)?;
         self.term = term;

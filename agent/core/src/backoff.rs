@@ -1,8 +1,8 @@
 //! Backoff: how long to wait before a retry.
 //!
-//! Invariant: every wait is bounded. The wait before a restart depends on the number of failures and, by up to a
-//! quarter, on the instance and its attempt. Containers that failed together therefore do not restart together, and the
-//! wait is the same wherever it is computed.
+//! Invariant: every delay is bounded. The restart delay depends on the number of failures, with up to 25 % jitter
+//! derived from the instance and its attempt. Containers that failed together therefore do not restart together, and
+//! the delay is the same wherever it is computed.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const RESTART_FORGIVEN_AFTER: Duration = Duration::from_secs(10 * 60);
 pub const PULL: Doubling = Doubling { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
 /// For instances that this node cannot run at the moment: a disk may be mounted late, a port may become free.
 pub const REFUSED: Doubling = Doubling { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
-/// For steps that the engine did not answer.
+/// For steps to which the engine did not respond.
 pub const ENGINE: Doubling = Doubling { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// An exponential backoff.
@@ -59,7 +59,7 @@ pub fn longest_restart(policy: &RestartPolicy) -> Duration {
     policy.max_delay.or(policy.delay).unwrap_or(RESTART_LONGEST)
 }
 
-/// After running this long, an attempt ends the streak of failures.
+/// An attempt that runs this long resets the count of consecutive failures.
 #[must_use]
 pub fn forgiven_after(policy: &RestartPolicy) -> Duration {
     policy.reset_after.unwrap_or(RESTART_FORGIVEN_AFTER)

@@ -1,10 +1,10 @@
-//! Chooses the endpoint of a service that takes the next request of this node.
+//! Selects the endpoint of a service for the next request on this node.
 //!
-//! Invariant: a choice depends only on the set of endpoints, their counters, the time and the random numbers, and
-//! never waits. The balancer's threads share the counters, which are therefore atomics. Each of them is exact, and a
-//! choice that uses a value a moment old is as good.
-//! Deliberately not here: sockets and HTTP (`agent/balancer`), which instances are endpoints and their weights (the
-//! leader).
+//! Invariant: a selection depends only on the endpoint set, its counters, the time and the random numbers, and never
+//! blocks. The counters are atomics because the balancer's threads share them. Each counter is exact, and a slightly
+//! stale value is good enough for a selection.
+//!
+//! See `agent/balancer` for sockets and HTTP. The leader determines the endpoints and their weights.
 
 mod algorithms;
 mod connection_reuse;

@@ -1,7 +1,8 @@
-//! Containers as the engine reports them, and the errors of its steps.
+//! Containers as the engine reports them, and the errors of engine steps.
 //!
-//! Invariant: these are observations. Decisions read them and never change them.
-//! Deliberately not here: the engine (`agent/src/runtime`), the configuration that a container is created from.
+//! Invariant: these are observations. Decisions read them and never modify them.
+//!
+//! See `agent/src/runtime` for the engine interface and the configuration that a container is created from.
 
 use std::net::IpAddr;
 
@@ -46,7 +47,7 @@ pub enum Health {
 /// Why a step failed. The variant decides what the lifecycle does next.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeError {
-    /// The engine does not answer, so nothing is known. The step is retried.
+    /// The engine is unresponsive, so the outcome is unknown. The step is retried.
     #[error("the container engine does not answer: {0}")]
     Unavailable(String),
     /// A config or secret of the instance cannot be fetched now. The step is retried.

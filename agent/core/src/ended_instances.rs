@@ -1,8 +1,8 @@
-//! The instances of this node that get no requests because they have ended. The agent sees this before the masters,
-//! and without them.
+//! The instances on this node that must not receive requests because they have exited. The agent detects this before
+//! the masters do, and even while they are down.
 //!
-//! Invariant: after a restart an instance gets requests when it is ready, not before. If a new agent finds an
-//! instance running, nothing else is known of it, and the last endpoints of the masters apply.
+//! Invariant: a restarted instance receives requests only once it is ready. If a newly started agent finds an instance
+//! running, it knows nothing else about it, so the last endpoints from the masters apply.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! The endpoints that the masters sent to this node's balancer.
 //!
-//! Invariant: within one session the generation never decreases, and a change applies only to the generation that it
-//! was made from. Without a session the last endpoints stay in use. So do those of a service for which the masters send
-//! invalid data. Terms are checked by the session (`assignments`).
+//! Invariant: within a session, the generation never decreases, and a delta is applied only to the generation that it
+//! was computed from. The last endpoints stay in use while there is no session, and also for a service for which the
+//! masters send invalid data. Terms are checked by the session (`assignments`).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,7 +25,7 @@ pub struct EndpointTable {
 }
 
 impl EndpointTable {
-    /// A session begins: its first message contains all endpoints, whatever its generation.
+    /// Starts a session. Its first message contains all endpoints and is accepted regardless of its generation.
     pub const fn begin_session(&mut self) {
         self.synced = false;
         self.generation = 0;

@@ -1,8 +1,9 @@
-//! What was last seen in the engine, even if observations overtake each other.
+//! The latest observed state of the engine, which stays correct when observations arrive out of order.
 //!
-//! Invariant: a look or the end of an action changes an instance only if it is later than what is known of the
-//! instance. The order is that of the [`Sequence`] drawn when it happened, not the order of arrival.
-//! Deliberately not here: conclusions (`lifecycle`).
+//! Invariant: an inspection or a completed action updates an instance only if it is more recent than what is already
+//! known. Observations are ordered by the [`Sequence`] number taken when they happened, not by arrival.
+//!
+//! See `lifecycle` for the decisions based on this state.
 
 use std::collections::BTreeMap;
 
@@ -10,25 +11,25 @@ use skein_common::InstanceId;
 
 use crate::container::SeenContainer;
 
-/// A position in the order of events on this node, drawn from one counter when a look begins and when an action has
-/// ended.
+/// A position in the order of events on this node. It is taken from a single counter when an inspection starts and when
+/// an action finishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Sequence(pub u64);
 
 /// The containers that the engine listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerList {
-    /// Drawn before the engine was asked.
+    /// Taken before the engine was queried.
     pub at: Sequence,
     /// `None` = all of this node's containers.
     pub only: Option<InstanceId>,
     pub containers: Vec<SeenContainer>,
 }
 
-/// The engine's answer about one container, which is cheaper to request than a [`ContainerList`].
+/// The engine's response about one container, which is cheaper to request than a [`ContainerList`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerCheck {
-    /// Drawn before the engine was asked.
+    /// Taken before the engine was queried.
     pub at: Sequence,
     pub instance: InstanceId,
     /// The engine's id.
@@ -119,7 +120,7 @@ impl EngineView {
         }
     }
 
-    /// An action changed the instance, so looks that began before are outdated.
+    /// Records that an action changed the instance, so inspections that started earlier are stale.
     pub(crate) fn touch(&mut self, at: Sequence, instance: InstanceId) {
         let seen = self.instances.entry(instance).or_default();
         seen.at = seen.at.max(at);

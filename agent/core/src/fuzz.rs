@@ -1,6 +1,6 @@
-//! Generates arbitrary and damaged input for tests of our own parsers: many cases per second, the same in every run.
+//! Generates random and corrupted input for testing our own parsers. It is fast and deterministic.
 //!
-//! Deliberately not here: what must hold for the result. Every case at least requires that the parser does not panic.
+//! The calling test checks the result. At a minimum, the parser must not panic.
 
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 struct Dice(u64);
@@ -27,7 +27,8 @@ impl Dice {
     }
 }
 
-/// Runs `check` on every input of the corpus, on `cases` damaged copies of them, and on as many inputs of random bytes.
+/// Runs `check` on every input of the corpus, on `cases` corrupted copies of them, and on as many inputs of random
+/// bytes.
 pub(crate) fn run(corpus: &[&[u8]], cases: usize, mut check: impl FnMut(&[u8])) {
     let mut dice = Dice(7);
     corpus.iter().for_each(|input| check(input));

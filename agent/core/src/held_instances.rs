@@ -1,7 +1,8 @@
-//! The instances that the node holds, as the rest of the agent sees them.
+//! The instances on this node, as the rest of the agent sees them.
 //!
-//! Invariant: an instance that is no longer listed has left no trace on the node.
-//! Deliberately not here: when a change is published (`agent`, `worker/held_instances`).
+//! Invariant: an instance that is no longer listed has been cleaned up completely.
+//!
+//! See `worker/held_instances` in `agent` for when changes are published.
 
 use imbl::OrdMap;
 use skein_common::{InstanceId, instance::News};

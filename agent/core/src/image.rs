@@ -1,9 +1,10 @@
-//! Images that the node lacks, and when to retry their pulls.
+//! Images that are missing from the node, and when to retry their pulls.
 //!
-//! Invariant: at most one pull of an image is in flight, and a pull uses up no attempt. If an image is on the node and
-//! the pull of a newer version fails, nothing changes.
-//! Deliberately not here: whether an image is on the node. `create` finds out, so the usual start needs no extra call
-//! to the engine.
+//! Invariant: at most one pull per image is in flight, and a pull does not consume an attempt. If an image is on the
+//! node and pulling a newer version fails, nothing changes.
+//!
+//! This module does not track which images are present. `create` detects a missing image, so a normal start does not
+//! need an extra engine call.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -88,7 +89,7 @@ impl Images {
         self.0.entry(image.to_owned()).or_default()
     }
 
-    /// A pull begins. It checks for a newer version, unless the image is known to be missing.
+    /// Records the start of a pull. It checks for a newer version, unless the image is known to be missing.
     pub(crate) fn pulling(&mut self, image: &str, now: Timestamp) {
         let is_anew = !self.is_missing(image);
         self.entry(image).pull = Some(Pull { since: now, is_anew });
@@ -101,8 +102,8 @@ impl Images {
         known.reason.clear();
     }
 
-    /// `create` did not find the image. If a pull reported success before, it was useless (for example, it brought the
-    /// image of another platform), and the backoff is that of a failed pull.
+    /// Records that `create` did not find the image. If an earlier pull reported success, it was useless (for example,
+    /// it fetched the image for another platform), so the backoff for a failed pull applies.
     pub(crate) fn missing(&mut self, image: &str, reason: &str, now: Timestamp) {
         let known = self.entry(image);
         let pulled_in_vain = known.present && known.retry.failures > 0;

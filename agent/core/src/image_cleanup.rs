@@ -1,8 +1,9 @@
-//! Which images a node no longer needs.
+//! Determines which images a node no longer needs.
 //!
-//! Invariant: only images that the agent pulled are removed, and never one that a container has, that an assignment names,
-//! or that was needed within the last hour: a rollback soon after a rollout finds its image.
-//! Deliberately not here: how full the disk is, and the removal itself (`agent/src/images`).
+//! Invariant: only images that the agent pulled are removed. An image is kept if a container uses it, an assignment
+//! refers to it, or it was needed within the last hour, so a rollback soon after a rollout still finds its image.
+//!
+//! See `agent/src/images` for the disk usage check and the removal itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,10 +1,11 @@
-//! Tells a program that ended by itself from one that was ended from outside.
+//! Distinguishes a process that exited on its own from one that was stopped externally.
 //!
-//! A program that is asked to stop usually exits with code 0. By its exit code alone, a job that a reboot cut short would
-//! count as completed, and a service with the restart policy `on-failure` would never start again.
+//! A process that is told to stop usually exits with code 0. Judged by the exit code alone, a job interrupted by a
+//! reboot would count as completed, and a service with the restart policy `on-failure` would never be restarted.
 //!
 //! Invariant: an interrupted attempt does not count as a failure; the instance continues with its next attempt.
-//! Deliberately not here: where these facts come from (`agent/src/runtime`), what follows (`record`).
+//!
+//! See `agent/src/runtime` for how the evidence is gathered, and `record` for the consequences.
 
 use std::{fmt, time::Duration};
 
@@ -14,18 +15,18 @@ use skein_common::Timestamp;
 /// The engine may need this much longer than the grace period until a container that was killed has ended.
 const SLACK: Duration = Duration::from_secs(10);
 
-/// Why a container ended that neither its program nor the agent ended.
+/// Why a container stopped, if it neither exited on its own nor was stopped by the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Interruption {
     /// Its machine or its container engine was shut down.
     Shutdown,
-    /// Somebody stopped it, for example with `docker stop`.
+    /// It was stopped outside Skein, for example with `docker stop`.
     Stopped,
     /// The node's address is no longer the one to which the container's ports are bound.
     Moved,
 }
 
-/// What an engine knows about the end of a container, by its own clock.
+/// What the engine knows about a container's exit. Times are by the engine's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct End {
     pub finished_at: Timestamp,
@@ -33,12 +34,12 @@ pub struct End {
     pub engine_started_at: Option<Timestamp>,
     /// When the container was last sent a signal other than SIGKILL; `None` = not known.
     pub signalled_at: Option<Timestamp>,
-    /// How long it may take to end after its stop signal.
+    /// How long the container may take to exit after its stop signal.
     pub stop_grace: Duration,
 }
 
 impl Interruption {
-    /// What ended the container; `None` = its own program.
+    /// Returns what stopped the container; `None` = it exited on its own.
     #[must_use]
     pub fn of(end: End) -> Option<Self> {
         if end.engine_started_at.is_some_and(|started| end.finished_at <= started) {

@@ -1,8 +1,9 @@
-//! The decisions of an agent, as pure functions of what the masters sent and what the engine shows.
+//! The agent's decisions, as pure functions of the masters' messages and the observed state of the engine.
 //!
-//! Invariant: no clock, no randomness, no I/O. `now` is an argument, and the same inputs in the same order give the
+//! Invariant: no clock, no randomness, no I/O. `now` is an argument, and the same inputs in the same order produce the
 //! same actions.
-//! Deliberately not here: Docker, gRPC, disks (the `agent` crate).
+//!
+//! See the `agent` crate for Docker, gRPC and disk access.
 
 pub mod action;
 pub mod assignments;

@@ -1,9 +1,11 @@
 //! The lifecycle of one instance: computes its next step from its record, its containers and its desired state.
 //!
-//! Invariant: there is one step at a time, and each is idempotent. Calling again without new information changes
-//! nothing. A request to stop or remove the instance takes precedence over everything else. Nothing is decided while a
-//! step is in flight.
-//! Deliberately not here: the order of instances (`reconcile`), waiting (the `agent` crate wakes up at `until`).
+//! Invariant: steps run one at a time, and each is idempotent. Calling again without new information changes nothing. A
+//! request to stop or remove the instance takes precedence over everything else. Nothing is decided while a step is in
+//! flight.
+//!
+//! See `reconcile` for the order in which instances are handled. This module never waits: the `agent` crate wakes up at
+//! `until`.
 
 use std::sync::Arc;
 
@@ -33,15 +35,15 @@ const MAX_KEPT: usize = 3;
 pub(crate) enum Goal<'a> {
     Run(&'a Arc<Assignment>),
     Stop,
-    /// End it and remove its containers; the masters forget it once it is gone.
+    /// Stop it and remove its containers. The masters delete it once it is gone.
     Remove,
-    /// It is not assigned any more: end it, remove its containers, and forget it.
+    /// It is no longer assigned: stop it, remove its containers, and drop its record.
     Forget,
     /// It is not known whether the instance is wanted, so nothing is done.
     Leave,
 }
 
-/// The facts that decisions use beside the record.
+/// The inputs to a decision other than the record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Situation<'a> {
     pub(crate) goal: Goal<'a>,

@@ -1,9 +1,10 @@
-//! Resolves names of services: a question and the stack that it comes from → an answer.
+//! Resolves service names, given a query and the stack that it comes from.
 //!
-//! Invariant: the answer depends only on what the masters sent, and is immediate, even if the name does not exist. The
-//! services of the asking container's own stack take precedence. A name that no service could have is left to other
-//! name servers.
-//! Deliberately not here: packets, sockets, other name servers (the `agent` crate).
+//! Invariant: the answer depends only on what the masters sent, and is immediate, even if the name does not exist.
+//! Services in the querying container's own stack take precedence. A name that cannot be a service name is left to
+//! upstream name servers.
+//!
+//! See the `agent` crate for packets, sockets and forwarding.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +46,7 @@ pub enum Kind {
     Other,
 }
 
-/// One fact in an answer.
+/// One record in an answer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fact {
     Address(Ipv4Addr),
@@ -65,7 +66,7 @@ pub enum Answer {
     Facts(Vec<Fact>),
     /// The name would be ours, but no service has it.
     NoSuchName,
-    /// Other name servers must answer.
+    /// The query is left to upstream name servers.
     NotOurs,
 }
 
@@ -148,7 +149,7 @@ impl Zone {
         stack.filter(|stack| !stack.is_empty())
     }
 
-    /// Answers a question from a container of `stack`. `name` has no trailing dot.
+    /// Answers a query from a container of `stack`. `name` has no trailing dot.
     #[must_use]
     pub fn answer(&self, stack: Option<&str>, name: &str, kind: Kind) -> Answer {
         if kind == Kind::Other {

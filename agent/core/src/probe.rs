@@ -1,8 +1,10 @@
 //! Evaluates the results of a container's probes, and decides when each probe is due.
 //!
-//! Invariant: pure. At most one test of a kind is in flight. A result that is not about the current run of the
-//! container changes nothing. Probes start after the container's process, so the time of a pull never counts.
-//! Deliberately not here: the tests themselves (`agent/src/prober`), the consequences of a verdict (`lifecycle`).
+//! Invariant: pure. At most one check of each kind is in flight. A result that does not belong to the container's
+//! current run is ignored. Probes start after the container's process does, so the time spent pulling the image never
+//! counts.
+//!
+//! See `agent/src/prober` for the checks themselves, and `lifecycle` for the consequences of a verdict.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -22,7 +24,7 @@ pub struct ProbeRun {
     pub container: String,
     pub kind: ProbeKind,
     pub assignment: Arc<Assignment>,
-    /// The address to test; `None` for a program in the container, or if the port cannot be reached.
+    /// The address to probe; `None` for a command in the container, or if the port is unreachable.
     pub target: Option<SocketAddr>,
 }
 
@@ -40,7 +42,7 @@ pub enum ProbeOutcome {
     Passed,
     /// Why, in a few words.
     Failed(String),
-    /// The test could not be made, which says nothing about the container.
+    /// The check could not be run, which implies nothing about the container.
     Unknown,
 }
 

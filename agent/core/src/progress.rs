@@ -1,8 +1,9 @@
 //! The state machine of an attempt: every transition from one `(attempt, phase)` to the next.
 //!
-//! Invariant: pure and total. Progress only grows, and a terminal phase is final. Records move only through [`next`],
-//! so the table in docs/design/instance-lifecycle.md is complete.
-//! Deliberately not here: what to do about it (`lifecycle`), what else is remembered (`record`).
+//! Invariant: pure and total. Progress is monotonic, and a terminal phase is final. Records advance only through
+//! [`next`], so the table in docs/design/instance-lifecycle.md is complete.
+//!
+//! See `lifecycle` for the resulting actions, and `record` for the rest of an instance's state.
 
 use skein_common::instance::{Phase, Progress};
 

@@ -1,7 +1,7 @@
-//! The PROXY protocol, version 2: a header at the start of a connection that names the original client.
+//! The PROXY protocol, version 2: a header at the start of a connection that identifies the original client.
 //!
-//! Invariant: whatever the bytes are, at most [`MAX_HEADER`] of them are needed for an answer, and nothing after the
-//! header is consumed. Extensions (TLVs) are skipped; version 1 is refused.
+//! Invariant: for any input, the parser needs at most [`MAX_HEADER`] bytes to reach a result, and nothing after the
+//! header is consumed. Extensions (TLVs) are skipped, and version 1 is rejected.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -16,7 +16,7 @@ const LOCAL: u8 = 0;
 const PROXY: u8 = 1;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
-/// A complete header that says that the connection is the sender's own, for example a health check.
+/// A complete header that marks the connection as the sender's own, for example a health check.
 pub const OWN: [u8; FIXED] = *b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 const V4_BYTES: usize = 12;
 const V6_BYTES: usize = 36;
@@ -37,7 +37,7 @@ pub enum InvalidHeader {
 /// Returns how many bytes follow the first [`FIXED`].
 ///
 /// # Errors
-/// This is no header, or one of unusual length.
+/// The bytes are not a valid header, or its length is unsupported.
 pub fn rest(fixed: &[u8; FIXED]) -> Result<usize, InvalidHeader> {
     if fixed[..SIGNATURE.len()] != SIGNATURE {
         return Err(InvalidHeader::Signature);

@@ -1,10 +1,11 @@
-//! The state of one node: its assignments, the records of its instances and the observed containers, and what follows
-//! from them.
+//! The state of one node (its assignments, instance records and observed containers), and the actions that follow from
+//! it.
 //!
 //! Invariant: level-triggered and idempotent. Any input may arrive twice, late or not at all. [`NodeState::reconcile`]
-//! looks at everything and returns only what is not in flight. Nothing is done before the engine has listed its
-//! containers once.
-//! Deliberately not here: time limits, concurrency, disks (the `agent` crate).
+//! examines the whole state and returns only actions that are not already in flight. Nothing is done until the engine
+//! has listed its containers once.
+//!
+//! See the `agent` crate for timeouts, concurrency and persistence.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -107,7 +108,7 @@ impl NodeState {
         self.seen.containers(instance)
     }
 
-    /// Returns how many earlier attempts of an instance ended out of memory.
+    /// Returns how many earlier attempts of an instance were OOM-killed.
     #[must_use]
     pub fn oom_kills(&self, instance: InstanceId) -> u32 {
         self.records.get(&instance).map_or(0, Record::oom_kills)
@@ -169,7 +170,7 @@ impl NodeState {
         self.warnings = warnings;
     }
 
-    /// The engine answers again: steps that waited for it are retried at once.
+    /// Records that the engine is responsive again. Steps that were waiting for it are retried immediately.
     pub fn engine_is_back(&mut self) {
         for record in self.records.values_mut() {
             record.retry.reset();

@@ -1,8 +1,9 @@
-//! What the agent remembers of one instance: its progress, and how often it was restarted.
+//! The agent's record of one instance: its progress and its restart count.
 //!
-//! Invariant: `progress` never decreases. The record survives restarts of the agent. If the engine shows more progress,
-//! the engine is right.
-//! Deliberately not here: what to do next (`lifecycle`).
+//! Invariant: `progress` never decreases. The record survives agent restarts. If the engine shows more progress than
+//! the record, the engine takes precedence.
+//!
+//! See `lifecycle` for how the next step is chosen.
 
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ pub struct Record {
     /// A problem on the node that is not one of the instance.
     #[serde(skip)]
     warning: String,
-    /// Why the attempt has ended, or is being ended.
+    /// Why the attempt has terminated, or is being terminated.
     pub(crate) ending: Option<Ending>,
     /// The end of the backoff before the attempt.
     pub(crate) not_before: Timestamp,
@@ -69,7 +70,7 @@ pub struct Record {
     /// The attempt's container, if this run of the agent created it.
     #[serde(skip)]
     made: String,
-    /// The registry has been asked for a newer image since the instance was assigned.
+    /// The registry has been checked for a newer image since the instance was assigned.
     #[serde(skip)]
     pub(crate) is_fresh: bool,
     /// The masters know that this attempt has been Ready.
@@ -88,15 +89,15 @@ pub struct Record {
     changed: bool,
 }
 
-/// How an attempt ended.
+/// How an attempt terminated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ending {
     pub(crate) exit_code: Option<i64>,
     pub(crate) failure: bool,
     pub(crate) cause: String,
-    /// When it ended, by the engine's clock; `None` = when it was noticed.
+    /// When it terminated, by the engine's clock; `None` = use the time at which this was noticed.
     pub(crate) finished_at: Option<Timestamp>,
-    /// What ended it, when it did not end by itself.
+    /// What stopped it, if it did not exit on its own.
     #[serde(default)]
     pub(crate) interruption: Option<Interruption>,
     /// One of its processes was killed for lack of memory.
@@ -382,7 +383,7 @@ impl Record {
         self.remade = true;
     }
 
-    /// Whether the attempt has begun. If its container is missing then, it has vanished.
+    /// Whether the attempt has started. If it has and its container is missing, the container has vanished.
     pub(crate) fn has_begun(&self) -> bool {
         self.progress.phase >= Phase::Starting && !self.remade
     }
@@ -400,13 +401,13 @@ impl Record {
         self.refusals.fail(backoff::REFUSED, now);
     }
 
-    /// Masters can choose another node again: an instance that this node refused is tried once more now, and the result
-    /// counts.
+    /// Called when the masters can choose another node again: an instance that this node rejected is retried once now,
+    /// and the result counts.
     pub(crate) fn end_postponement(&mut self) {
         self.refusals.reset();
     }
 
-    /// When the attempt may begin.
+    /// The earliest time at which the attempt may start.
     pub(crate) fn may_begin_at(&self) -> Timestamp {
         self.not_before.max(self.refusals.not_before)
     }
@@ -454,7 +455,7 @@ impl Record {
         self.touch(now);
     }
 
-    /// The attempt has ended, as it should.
+    /// Records that the attempt terminated as requested.
     pub(crate) fn stop(&mut self, ending: Option<Ending>, now: Timestamp) {
         if self.progress.phase.is_terminal() {
             return;
@@ -468,7 +469,8 @@ impl Record {
         self.advance(Cause::EndedAsWished, now);
     }
 
-    /// The attempt ended although it should run: the next attempt begins, or the instance ends.
+    /// Records that the attempt terminated although it should be running. Either the next attempt starts, or the
+    /// instance terminates.
     pub(crate) fn end_attempt(
         &mut self,
         of: InstanceId,
@@ -539,8 +541,8 @@ impl Record {
             .then(|| format!("after {restarts} restarts within {:?}", policy.window))
     }
 
-    /// Prepares the record after a restart of the agent: everything is reported anew, and no wait lasts longer than the
-    /// policy's longest, in case the clock was set back in the meantime.
+    /// Prepares the record after an agent restart: everything is reported again, and delays are capped at the policy's
+    /// maximum in case the clock was set back in the meantime.
     pub(crate) fn remember(&mut self, policy: Option<&RestartPolicy>, now: Timestamp) {
         self.retry.reset();
         self.made.clear();

@@ -1,7 +1,7 @@
 //! Routes: maps the host and path of a request to its target.
 //!
-//! Invariant: of all entries that match, one with the most specific host wins (a name, then the longest `*.name`, then
-//! every host), and of those the longest path. Hosts are compared without case, port and trailing dot.
+//! Invariant: among the matching entries, the most specific host wins (an exact name, then the longest `*.name`, then
+//! the catch-all), and then the longest path. Host comparison ignores case, the port and a trailing dot.
 
 use std::{borrow::Cow, collections::BTreeMap};
 

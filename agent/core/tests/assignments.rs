@@ -1,4 +1,4 @@
-//! Tables: what is obeyed, what is refused, what was missed.
+//! Table tests of which assignments are accepted, which are rejected, and how missed updates are detected.
 
 #[path = "world/model.rs"]
 mod model;

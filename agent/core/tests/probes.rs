@@ -1,4 +1,4 @@
-//! What probes do to the life of an instance, with a virtual clock and engine.
+//! Tests of how probes affect an instance's lifecycle, with a virtual clock and engine.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Properties: whatever happens in whatever order, and then nothing more happens.
+//! Property tests: arbitrary events in arbitrary order, followed by a period without events.
 
 #[path = "world/model.rs"]
 mod model;

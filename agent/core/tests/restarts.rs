@@ -1,4 +1,4 @@
-//! When a container is started again, from what, and what counts as a failure.
+//! Tests of when a container is restarted, from which image, and what counts as a failure.
 
 #[path = "world/model.rs"]
 mod model;

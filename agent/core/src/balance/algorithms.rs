@@ -1,8 +1,8 @@
 //! The balancing algorithms.
 //!
-//! Invariant: an endpoint is chosen only if it has a weight, room for a request and no earlier failure of the same
-//! request. Endpoints that are out are used only when no other is left. If none can be chosen, the caller learns
-//! whether there is none or all are busy.
+//! Invariant: an endpoint is selected only if it has a nonzero weight and spare capacity, and has not already failed
+//! the same request. Ejected endpoints are used only if no others are left. If none can be selected, the result
+//! distinguishes between having no endpoints and all of them being busy.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 

@@ -1,11 +1,11 @@
-//! Limits how long a connection may have been idle when it is used for a request that cannot be sent again.
+//! Limits how long a connection may have been idle before it is reused for a request that cannot be retried.
 //!
-//! Servers close idle connections after some time. A request that is sent at that moment is lost. If it is idempotent
-//! and has no body, it is sent again; any other request fails. The limit is therefore far below the timeouts of
-//! common servers, and below what was observed of this server.
+//! Servers close idle connections after a while, and a request sent at that moment is lost. It is retried if it is
+//! idempotent and has no body; any other request fails. The limit is therefore well below the idle timeouts of common
+//! servers, and below the timeout observed for this server.
 //!
-//! Invariant: the limit never exceeds [`IDLE_AT_MOST`]. A closed connection lowers it. A connection that stayed open
-//! longer raises it again, because a server that restarts closes young connections, too.
+//! Invariant: the limit never exceeds [`IDLE_AT_MOST`]. A connection closed by the server lowers it. A connection that
+//! stayed open longer raises it again, because a restarting server also closes connections that were only briefly idle.
 
 use std::time::Duration;
 

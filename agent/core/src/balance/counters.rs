@@ -1,7 +1,7 @@
-//! Counts what happened on one endpoint, for reports.
+//! Per-endpoint counters for load reports.
 //!
-//! Invariant: counts only grow, and each report contains exactly what was counted since the previous one. Counting
-//! takes a few atomic additions, so it is always on.
+//! Invariant: counters are monotonic, and each report contains exactly what was counted since the previous one.
+//! Counting takes a few atomic additions, so it is always enabled.
 
 use std::{
     sync::{
@@ -15,28 +15,28 @@ use skein_common::load::{BUCKETS, Counts, Endings, Latencies, bucket_of};
 
 use super::endpoint_load::Outcome;
 
-/// How an attempt ended.
+/// The result of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// With this HTTP status.
     Answered(u16),
     /// The connection is open. What it carries is counted later, by [`Load::count`](super::Load::count).
     Reached,
-    /// A connection of mode `tcp` that does not carry HTTP/1.1, or a UDP session that got an answer.
+    /// A connection in `tcp` mode that does not carry HTTP/1.1, or a UDP session that received a reply.
     Connected,
     /// No connection could be opened.
     Unreachable,
     /// No response in time.
     Late,
-    /// The connection ended before the response.
+    /// The connection closed before the response arrived.
     Broken,
     /// The client disconnected, or this node is to blame.
     Abandoned,
 }
 
 impl Ending {
-    /// What it says about the endpoint. 502, 503 and 504 mean that it cannot serve; other error statuses are
-    /// responses.
+    /// What this result implies about the endpoint. 502, 503 and 504 mean that it cannot serve requests; other error
+    /// statuses count as normal responses.
     #[must_use]
     pub const fn outcome(self) -> Outcome {
         match self {

@@ -1,6 +1,6 @@
-//! Random numbers and hashes for choices: fast, and good enough to distribute load evenly.
+//! Random numbers and hashes for endpoint selection: fast, and good enough to distribute load evenly.
 //!
-//! Invariant: equal seeds give equal numbers. Not for secrets.
+//! Invariant: the same seed produces the same numbers. Not cryptographically secure.
 
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 #[derive(Debug, Clone)]

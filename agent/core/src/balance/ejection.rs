@@ -1,11 +1,11 @@
-//! Outlier ejection: the balancer stops using an endpoint that fails, and uses it again after a while.
+//! Outlier ejection: the balancer temporarily stops using an endpoint that fails.
 //!
-//! An endpoint that breaks a connection or accepts none gets no requests for a second. If it fails again after that, or
-//! fails as often in a row as the service's policy allows, it is ejected for the policy's time; each further ejection
-//! lasts longer. Health checks that the balancer makes by itself take an endpoint out in the same way, until it passes
-//! them again.
+//! An endpoint that breaks a connection or does not accept one receives no requests for a second. If it fails again
+//! after that, or reaches the policy's limit of consecutive failures, it is ejected for the duration set in the policy,
+//! and each further ejection lasts longer. An endpoint that fails the balancer's active health checks is ejected in the
+//! same way until it passes them again.
 //!
-//! Invariant: never more than half of a service's endpoints are out. If most of them fail, the cause is probably elsewhere.
+//! Invariant: at most half of a service's endpoints are ejected. If most of them fail, the cause is probably elsewhere.
 
 use std::{
     sync::{
@@ -57,7 +57,7 @@ pub(super) enum Reaction {
 }
 
 impl Failures {
-    /// Why the endpoint gets no requests, and for how long.
+    /// Why the endpoint is out of rotation, and for how long.
     pub(super) fn out(&self, now: Duration) -> Option<Out> {
         if self.fails_checks.load(Relaxed) {
             return Some(Out { cause: OutCause::Check, remaining: Duration::ZERO });
@@ -142,7 +142,8 @@ impl Failures {
 }
 
 impl EndpointSet {
-    /// Records how a request ended, and ejects the endpoint if it fails too often. Returns whether it was ejected now.
+    /// Records the result of a request, and ejects the endpoint if it fails too often. Returns whether this call
+    /// ejected it.
     pub fn note(&self, lease: &Lease, ending: Ending, took: Duration, now: Duration, rule: Ejection) -> bool {
         let load = lease.load();
         let reaction = load.note(ending, took, now, rule);

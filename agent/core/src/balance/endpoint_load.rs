@@ -1,7 +1,7 @@
-//! What this node knows of one endpoint from its own requests: how many are in flight, and how fast it answers.
+//! The load on one endpoint as observed by this node: the number of requests in flight, and the response latency.
 //!
-//! Invariant: the number of leases is exact. It shares one atomic word with the flag that closes the endpoint, so no lease
-//! is taken after [`Load::close`] has returned, and a count of zero stays zero.
+//! Invariant: the lease count is exact. It shares an atomic word with the endpoint's closed flag, so no lease can be
+//! acquired after [`Load::close`] has returned, and a count of zero then stays zero.
 
 use std::{
     sync::atomic::{
@@ -30,7 +30,7 @@ const FAILED_LATENCY: Duration = Duration::from_secs(1);
 const SMOOTHING: u64 = 8;
 /// A latency this old counts half, so that a slow endpoint is tried again.
 const HALVED_AFTER_MS: u64 = 5_000;
-/// Whether the endpoint is to blame for how a request ended.
+/// Whether the result of a request counts against the endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Success,
@@ -110,7 +110,7 @@ impl Load {
         self.meter.tried(false);
     }
 
-    /// Counts how a request on a connection ended that was noted as [`Ending::Reached`]. It has no influence on
+    /// Counts the result of a request on a connection that was recorded as [`Ending::Reached`]. This does not affect
     /// ejection.
     pub fn count(&self, ending: Ending, took: Duration) {
         self.meter.ended(ending, took);
@@ -142,19 +142,19 @@ impl Load {
         Duration::from_micros(self.latency_us.load(Relaxed).checked_shr(halvings).unwrap_or(0))
     }
 
-    /// Returns why it gets no requests, and for how long.
+    /// Returns why the endpoint is out of rotation, and for how long.
     #[must_use]
     pub fn out(&self, now: Duration) -> Option<Out> {
         self.failures.out(now)
     }
 
-    /// Whether it gets no requests at the moment.
+    /// Whether the endpoint is currently out of rotation.
     #[must_use]
     pub fn is_out(&self, now: Duration) -> bool {
         self.failures.is_out(now)
     }
 
-    /// Records how a request ended.
+    /// Records the result of a request.
     pub(super) fn note(&self, ending: Ending, took: Duration, now: Duration, rule: Ejection) -> Reaction {
         self.meter.ended(ending, took);
         match ending.outcome() {

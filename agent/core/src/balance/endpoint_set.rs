@@ -1,7 +1,7 @@
-//! The set of endpoints of one port, and the lease of one of them for a request.
+//! The endpoint set of one port, and the lease that a request holds on an endpoint.
 //!
-//! Invariant: a set never changes. Its successor takes over the counters of the endpoints that stay. A lease counts
-//! as in flight until it is dropped, even if its endpoint was removed.
+//! Invariant: a set is immutable. Its successor inherits the counters of the remaining endpoints. A lease counts as in
+//! flight until it is dropped, even if its endpoint was removed.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ pub struct Endpoint {
     pub address: SocketAddr,
     /// Its share is its weight divided by the sum of all weights; zero = no new requests.
     pub weight: u32,
-    /// Preferred while it has room, because it is on this node or in its zone.
+    /// The endpoint is on this node or in its zone, and is preferred while it has spare capacity.
     pub is_near: bool,
 }
 
@@ -68,7 +68,7 @@ pub struct Lease {
 }
 
 impl EndpointSet {
-    /// Returns the next set. Endpoints that stay keep their counters, new ones begin slowly.
+    /// Returns the next set. Remaining endpoints keep their counters, and new ones begin in slow start.
     #[must_use]
     pub fn succeed(&self, endpoints: &[Endpoint], slow_start: Duration, now: Duration) -> Self {
         let is_warm = !self.members.is_empty();
@@ -175,7 +175,7 @@ fn positions<K: Ord>(known: impl Iterator<Item = K>, wanted: impl Iterator<Item 
 }
 
 impl Lease {
-    /// A number that names the endpoint without revealing its id. It is the same on every node.
+    /// A number that identifies the endpoint without revealing its id. It is the same on every node.
     #[must_use]
     pub fn mark(&self) -> u64 {
         mix(self.endpoint.instance.get())

@@ -1,11 +1,11 @@
-//! Follows the requests on a connection of mode tcp, where the balancer passes all bytes on unchanged.
+//! Tracks HTTP/1.1 request boundaries on a connection in `tcp` mode, where the balancer forwards all bytes unchanged.
 //!
-//! The balancer uses it to count requests instead of connections, and to move a client whose instance leaves to another
-//! instance between two requests.
+//! The balancer uses this to count requests instead of connections, and to move a client to another instance between
+//! two requests when its instance is removed. Headers that do not affect message framing are ignored.
 //!
-//! Invariant: anything that is not plainly HTTP/1.1 makes the connection opaque until its end, so a connection never counts
-//! as idle while a request is under way. At most [`MAX_LINE`] bytes are kept, and only of a line that arrived in pieces.
-//! Deliberately not here: sockets, and headers that have no influence on where a message ends.
+//! Invariant: anything that is not clearly HTTP/1.1 makes the connection opaque until it closes, so a connection never
+//! counts as idle while a request is in flight. At most [`MAX_LINE`] bytes are buffered, and only for a line that
+//! arrives in fragments.
 
 /// Longest line that may arrive in pieces. Most servers refuse longer ones.
 const MAX_LINE: usize = 16 << 10;
@@ -66,7 +66,7 @@ enum Part {
     /// Bytes that are left of a body.
     Body(u64),
     ChunkSize,
-    /// Bytes that are left of a chunk, with its line end.
+    /// The remaining bytes of a chunk, including its line terminator.
     Chunk(u64),
     Trailers,
     /// The body ends with the connection.
@@ -78,7 +78,7 @@ enum Part {
 struct Opaque;
 
 impl Requests {
-    /// Reads what the client sent: how many requests began in it.
+    /// Parses bytes sent by the client, and returns the number of requests that start in them.
     pub fn client_sent(&mut self, bytes: &[u8]) -> u32 {
         match self.protocol {
             Protocol::Opaque => return 0,
@@ -97,14 +97,15 @@ impl Requests {
         begun
     }
 
-    /// Reads what the instance sent; `answered` gets the status of each final answer that began in it.
+    /// Parses bytes sent by the instance, and calls `answered` with the status of each final response that starts in
+    /// them.
     pub fn instance_sent(&mut self, bytes: &[u8], answered: impl FnMut(u16)) {
         if self.protocol != Protocol::Opaque && self.read_answers(bytes, answered).is_err() {
             self.give_up();
         }
     }
 
-    /// No request is under way, and the connection may carry another one.
+    /// Whether no request is in flight and the connection can carry another one.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let is_at_start = |side: &Direction| side.message.part == Part::Start && side.unfinished.is_empty();
@@ -115,13 +116,13 @@ impl Requests {
             && is_at_start(&self.from_instance)
     }
 
-    /// At least one request has begun.
+    /// Whether at least one request has started.
     #[must_use]
     pub fn is_http(&self) -> bool {
         self.protocol == Protocol::Http1
     }
 
-    /// Requests without a final answer.
+    /// The number of requests without a final response.
     #[must_use]
     pub const fn open(&self) -> u32 {
         self.open

@@ -1,8 +1,8 @@
-//! Locality: whether a request goes to a near endpoint (on this node or in its zone) or to one of the others.
+//! Locality: decides whether a request goes to a nearby endpoint (on this node or in its zone) or to a remote one.
 //!
-//! Near endpoints take all requests while few are in flight, and above that at most a fixed multiple of what the
-//! others have per weight. Requests are thus usually answered without a network hop. If the near endpoints are slow,
-//! few or failing, they have more requests in flight, and the rest goes to the others.
+//! Nearby endpoints receive all requests while few are in flight. Beyond that, they get at most a fixed multiple of the
+//! others' load per unit of weight. Most requests are therefore served without a network hop. If the nearby endpoints
+//! are slow, few or failing, their in-flight count rises and the excess spills over to the others.
 
 use super::{algorithms::EndpointRequest, endpoint_set::EndpointSet};
 

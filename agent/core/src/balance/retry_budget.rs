@@ -1,7 +1,7 @@
 //! Limits the retries of a service, so that retries do not keep an overloaded service down.
 //!
-//! Invariant: over time, at most a fifth of all requests are retried, plus a few each second so that a service with
-//! little traffic can retry, too (Finagle's retry budget).
+//! Invariant: over time, at most a fifth of all requests are retried, plus a few per second so that a low-traffic
+//! service can also retry (Finagle's retry budget).
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},

@@ -1,4 +1,4 @@
-//! Shares, moves, absences and tail latency of the algorithms.
+//! Tests of the algorithms: traffic shares, remapping, unavailable endpoints and tail latency.
 
 mod uneven;
 

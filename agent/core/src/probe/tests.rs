@@ -1,4 +1,4 @@
-//! Tables over one probe; what all three do to an instance is in `tests/probes.rs`.
+//! Table tests of a single probe. See `tests/probes.rs` for the combined effect of all three probes on an instance.
 
 use std::time::Duration;
 

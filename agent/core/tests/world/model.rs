@@ -1,6 +1,6 @@
-//! A container engine of a few lines, and a node state that is driven against it by hand.
+//! A minimal model of a container engine, and a node state that tests drive against it step by step.
 //!
-//! Invariant: no time passes and nothing ends by itself: a test says what happens when.
+//! Invariant: time does not advance and nothing exits on its own. The test controls what happens when.
 
 #![allow(dead_code, clippy::expect_used, clippy::panic)] // each test uses a part of it
 

@@ -1,4 +1,4 @@
-//! Connections as clients and servers write them, whole and in pieces.
+//! Tests with realistic client and server traffic, both whole and fragmented.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,5 @@
-//! Uneven endpoints in virtual time: one slow, one hanging, one failing. Requests come at random (Poisson); each endpoint
-//! works on two at a time.
+//! Simulates uneven endpoints in virtual time: one slow, one hanging, one failing. Requests arrive as a Poisson
+//! process, and each endpoint handles two concurrently.
 
 use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
