@@ -1,9 +1,8 @@
-//! The access log: one line of JSON for each request, TCP connection and UDP session of the services that ask for it.
+//! The access log: one JSON line for each request, TCP connection and UDP session of the services that enable it.
 //!
-//! Invariant: no request waits for the log. A line is put into a bounded queue, or counted as dropped; the log itself
-//! says how many were dropped. One thread writes. If the file was moved away, it is created again within a second, so
-//! log rotation needs no signal.
-//! Deliberately not here: which service is logged (its policy), rotation (the system's).
+//! Invariant: logging never blocks a request. A line is either added to a bounded queue or counted as dropped, and the
+//! log itself reports the number of dropped lines. A single thread writes the file. If the file is moved, it is
+//! recreated within a second, so log rotation (which is left to the system) does not need a signal.
 
 mod record;
 mod writer;

@@ -1,9 +1,9 @@
-//! The control task: makes ports, listeners and virtual addresses match the endpoints that the leader sent.
+//! The control task: reconciles ports, listeners and virtual addresses with the endpoints from the leader.
 //!
-//! Invariant: this task is the only writer of published ports. It takes over each service as a whole. Opening a port
-//! that fails is logged once and retried. If all masters are gone, nothing changes.
-//! Deliberately not here: traffic (`port_listeners`, `http`, `tcp`, `udp`), the choice of an endpoint
-//! (`agent/core`).
+//! Invariant: this task is the only writer of published ports, and it applies each service as a whole. A failure to
+//! open a port is logged once and retried. If all masters are down, nothing changes.
+//!
+//! See `port_listeners`, `http`, `tcp` and `udp` for the data path, and `agent/core` for endpoint selection.
 
 mod endpoint_feed;
 mod host_names;
@@ -239,22 +239,22 @@ impl Balancer {
         self
     }
 
-    /// Writes the requests of services whose policy asks for it to `log`.
+    /// Writes to `log` the requests of services whose policy enables the access log.
     #[must_use]
     pub fn with_access_log(mut self, log: AccessLog) -> Self {
         self.signals.log = Some(log);
         self
     }
 
-    /// Keeps the sockets of open ports in `sockets`, and uses those of the last run.
+    /// Stores the sockets of open ports in `sockets`, and reuses the sockets of the previous run.
     #[must_use]
     pub fn with_sockets(mut self, sockets: SocketStore) -> Self {
         self.sockets = sockets;
         self
     }
 
-    /// Follows the instances on this node, so that one that ends gets no more requests before the masters notice, or
-    /// without them.
+    /// Watches the instances on this node, so that an instance that exits stops receiving requests before the masters
+    /// notice, or while they are down.
     #[must_use]
     pub fn with_holdings(mut self, holdings: watch::Receiver<HeldInstances>) -> Self {
         self.holdings = Some(holdings);

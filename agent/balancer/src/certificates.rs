@@ -1,7 +1,6 @@
-//! Certificates of routes: fetched from the leader by the id of their config, checked, and cached while a route uses
-//! them.
+//! Route certificates: fetched from the leader by config id, validated, and cached while a route uses them.
 //!
-//! Invariant: the content of an id never changes, so each is fetched once. Keys stay in memory. If a route's new
+//! Invariant: the content of an id is immutable, so each id is fetched once. Keys stay in memory. If a route's new
 //! certificate is missing or invalid, the route keeps its previous one.
 
 use std::{

@@ -1,7 +1,7 @@
-//! Session affinity in mode `tcp`: remembers which endpoint each client address was connected to.
+//! Session affinity in `tcp` mode: remembers which endpoint each client address was connected to.
 //!
-//! Invariant: memory is bounded. An entry expires after the time in the policy. While the table is full, the
-//! algorithm chooses for new clients.
+//! Invariant: memory is bounded. An entry expires after the time set in the policy. While the table is full, new
+//! clients are assigned by the balancing algorithm.
 
 use std::{
     collections::HashMap,

@@ -1,8 +1,10 @@
-//! A client's connection, plain or TLS.
+//! A client connection, plaintext or TLS.
 //!
-//! The balancer reads the first bytes to tell HTTP/2 from HTTP/1.1, and puts back what it read ahead. It can also
-//! take the stream back from hyper between two requests, so that an idle connection holds no buffers.
-//! Invariant: bytes that were put back are read first. Every byte in either direction counts as activity.
+//! The balancer peeks at the first bytes to distinguish HTTP/2 from HTTP/1.1. It can also take the stream back from
+//! hyper between two requests, so that an idle connection does not hold any buffers.
+//!
+//! Invariant: bytes that were read ahead and pushed back are read first. Every byte in either direction counts as
+//! activity.
 
 use std::{
     io,
@@ -61,10 +63,10 @@ impl ClientStream {
         self.activity.clone()
     }
 
-    /// Whether the client speaks HTTP/2: agreed on in the TLS handshake, or recognized by its first bytes.
+    /// Whether the client speaks HTTP/2, as negotiated in the TLS handshake or detected from its first bytes.
     ///
     /// # Errors
-    /// The connection broke, or ended before its first byte.
+    /// The connection broke, or closed before its first byte.
     pub(crate) async fn is_h2(&mut self) -> io::Result<bool> {
         if let Transport::Tls(stream) = &self.transport {
             return Ok(stream.get_ref().1.alpn_protocol() == Some(ALPN_H2));

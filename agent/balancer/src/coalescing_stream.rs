@@ -1,6 +1,6 @@
-//! A TCP connection that sends a head and a short body with one system call.
+//! A TCP connection that sends a message head and a short body in a single system call.
 //!
-//! Invariant: bytes are written unchanged and in order. Long pieces are not copied.
+//! Invariant: bytes are written unchanged and in order. Large chunks are not copied.
 
 use std::{
     cell::RefCell,

@@ -1,9 +1,11 @@
-//! Time limits for HTTP/1.1 that need no timer of their own.
+//! HTTP/1.1 timeouts that do not need their own timer.
 //!
-//! Most requests and responses arrive before a timer would be worth its cost. `idle_connections::until_idle` wakes the task of
-//! each connection at least every [`QUIET`], and these limits are checked then.
-//! Invariant: a limit fires at most one such interval late. Requests over HTTP/2 run in tasks of their own and use
-//! ordinary timers.
+//! Most requests and responses arrive too quickly for a timer to be worth its cost. Instead,
+//! `idle_connections::until_idle` wakes each connection's task at least every [`QUIET`], and the timeouts are checked
+//! then.
+//!
+//! Invariant: a timeout fires at most one such interval late. HTTP/2 requests run in their own tasks and use ordinary
+//! timers.
 
 use std::{
     future::poll_fn,
@@ -18,7 +20,8 @@ use tokio::time::{self, Instant};
 /// A connection without requests for this long keeps only its socket, no buffers.
 pub(super) const QUIET: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 1_000 });
 
-/// The time limit for heads of HTTP/1.1. It wakes no task; it is checked whenever the connection's task runs.
+/// The timeout for HTTP/1.1 message heads. It does not wake any task, and is checked whenever the connection's task
+/// runs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HeadTimer;
 

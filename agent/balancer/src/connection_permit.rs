@@ -1,7 +1,7 @@
-//! What one client's connection occupies for as long as it is open: a place on its thread, a place on its port, and file
+//! The resources that a client connection holds while it is open: a slot on its thread, a slot on its port, and file
 //! descriptors.
 //!
-//! An upgraded connection keeps its permit after HTTP has ended on it.
+//! An upgraded connection keeps its permit after it has switched from HTTP to another protocol.
 
 use std::time::Duration;
 
@@ -31,23 +31,24 @@ impl ConnectionPermit {
         Self { _held: held, stop, ending }
     }
 
-    /// Whether the port is closed: requests that are under way are finished, and the client is asked to connect again.
+    /// Whether the port is closed: in-flight requests are completed, and the client is told to reconnect.
     pub(crate) fn is_closing(&self) -> bool {
         self.stop.is_cancelled()
     }
 
-    /// Ends when the port is closed.
+    /// Completes when the port is closed.
     pub(crate) async fn closing(&self) {
         self.stop.cancelled().await;
     }
 
-    /// Ends [`LAST_CALL`] after the port was closed. A request that was on its way then is still answered.
+    /// Completes [`LAST_CALL`] after the port was closed, so that a request that was already in transit is still
+    /// served.
     pub(crate) async fn last_call(&self) {
         self.stop.cancelled().await;
         time::sleep(LAST_CALL).await;
     }
 
-    /// Ends when the agent stops.
+    /// Completes when the agent stops.
     pub(crate) async fn agent_stops(&self) {
         self.ending.cancelled().await;
     }

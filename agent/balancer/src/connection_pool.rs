@@ -1,16 +1,16 @@
-//! The pool of connections to instances: idle ones of HTTP/1.1, and those of HTTP/2 that several requests share.
+//! The pool of connections to instances: idle HTTP/1.1 connections, and HTTP/2 connections shared by several requests.
 //!
-//! A connection of HTTP/1.1 has no task. The request that uses it polls it, so a request is sent as soon as it was
-//! read, and its response is passed on without waking another task.
-//! Invariant: a pool belongs to one thread, so it needs no locks. A connection of HTTP/1.1 is in the pool only
-//! between two requests. At most [`IDLE_MAX`] wait for one instance, none longer than [`IDLE_FOR`]. A request that
-//! cannot be sent again gets only a connection that was idle for a short time ([`IdleLimit`]). At most
-//! [`MAX_STREAMS`] requests share a connection of HTTP/2, and connections to one instance are opened one after the
-//! other.
+//! An HTTP/1.1 connection has no task of its own and is polled by the request that uses it. A request is therefore sent
+//! as soon as it has been read, and its response is forwarded without waking another task.
 //!
-//! Connections of HTTP/2 get no keep-alive pings. By default a gRPC server allows one ping in five minutes, and
-//! closes the connection at the third that comes sooner (gRPC's keepalive guide). The kernel detects a node that is
-//! gone (`dial`).
+//! Invariant: a pool belongs to one thread, so it does not need locks. An HTTP/1.1 connection is in the pool only
+//! between two requests. At most [`IDLE_MAX`] idle connections are kept per instance, each for at most [`IDLE_FOR`]. A
+//! request that cannot be retried only gets a connection that was idle for a short time ([`IdleLimit`]). At most
+//! [`MAX_STREAMS`] requests share an HTTP/2 connection, and connections to the same instance are opened one at a time.
+//!
+//! No keep-alive pings are sent on HTTP/2 connections. By default a gRPC server allows one ping every five minutes, and
+//! closes the connection after the third early ping (gRPC's keepalive guide). The kernel detects dead nodes instead
+//! (see `dial`).
 
 use std::{
     cell::{Cell, RefCell},
@@ -103,7 +103,7 @@ struct StreamCounts {
 #[derive(Debug)]
 pub(crate) struct SendFailure {
     pub(crate) error: hyper::Error,
-    /// The instance has not processed it: nothing was sent, or the instance says so (RFC 9113, 8.7).
+    /// The instance has not processed the request: nothing was sent, or the instance reported this (RFC 9113, 8.7).
     pub(crate) is_unseen: bool,
     /// The request itself, if nothing of it was written.
     pub(crate) unwritten: Option<Request<RequestBody>>,
@@ -147,7 +147,7 @@ impl RequestSender {
         }
     }
 
-    /// Returns when the connection has ended, or was handed over to another protocol.
+    /// Returns when the connection has closed, or was upgraded to another protocol.
     pub(crate) async fn ended(&mut self) {
         let Self::Http1(driven) = self else { return };
         poll_fn(|context| match driven.drive(context) {
@@ -175,7 +175,7 @@ fn cause(error: &hyper::Error) -> Option<&h2::Error> {
 }
 
 impl Http1Connection {
-    /// Makes progress; to be called before each look at a response or its body. Returns whether the connection is
+    /// Drives the connection. Call this before each poll of a response or its body. Returns whether the connection is
     /// still open.
     pub(crate) fn drive(&mut self, context: &mut Context<'_>) -> bool {
         let Some(connection) = &mut self.connection else { return false };
@@ -254,9 +254,9 @@ impl ConnectionPool {
         Some(RequestSender::Http2(connection.stream()))
     }
 
-    /// Opens a connection, or returns one that can be used sooner: a shared one that was opened in the meantime, or one of
-    /// HTTP/1.1 that another request has given back. When many requests arrive at once, such as after a restart of the
-    /// agent, the queue of an instance can be full, and the kernel then tries again only after a second.
+    /// Opens a connection, or returns one that becomes available sooner: a shared one that was opened in the meantime,
+    /// or an HTTP/1.1 connection that another request has released. When many requests arrive together, such as after
+    /// an agent restart, an instance's accept queue can be full, and the kernel then retries only after a second.
     pub(crate) async fn connect(
         &self,
         address: SocketAddr,

@@ -1,9 +1,9 @@
-//! Opens connections to instances, with limits after which the kernel gives up on a node that is gone.
+//! Opens connections to instances, with socket timeouts that let the kernel detect a dead node.
 //!
-//! Keep-alive probes end a silent connection to such a node within half a minute, so a request that the node had
-//! received fails then. Data that was never acknowledged is bounded by the service's timeouts on HTTP/1.1, and by
-//! `TCP_USER_TIMEOUT` on HTTP/2. That option also ends connections to a process that is alive and does not read. This
-//! is wrong for HTTP/1.1; a server of HTTP/2 always reads.
+//! Keep-alive probes close an idle connection to a dead node within half a minute, which fails any request that the
+//! node had already received. The wait for unacknowledged data is bounded by the service's timeouts on HTTP/1.1, and by
+//! `TCP_USER_TIMEOUT` on HTTP/2. That option also closes connections to a live process that is not reading. This would
+//! be wrong for HTTP/1.1, whereas an HTTP/2 server always reads.
 
 use std::{io, net::SocketAddr, time::Duration};
 

@@ -1,7 +1,8 @@
-//! The responses that the balancer makes itself, when no instance has answered or none should.
+//! The responses that the balancer generates itself, when no instance has responded or the request is not to be
+//! forwarded.
 //!
-//! Invariant: a response is one line of text, or a status for gRPC clients. It repeats nothing of the request, except
-//! host and path in a redirect.
+//! Invariant: a response is one line of text, or a status for gRPC clients. It never echoes any part of the request,
+//! except the host and path in a redirect.
 
 use hyper::{
     Method, Request, Response, StatusCode, Uri,
@@ -39,7 +40,7 @@ impl ResponseFormat {
     }
 }
 
-/// The response when no instance has answered.
+/// The response to send when no instance has responded.
 pub(crate) fn failed(service: &str, error: &ForwardError, format: ResponseFormat) -> Response<ResponseBody> {
     let text = format!("skein: {service}: {error}");
     if format == ResponseFormat::Grpc {

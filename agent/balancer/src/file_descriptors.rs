@@ -1,9 +1,8 @@
-//! Limits the file descriptors that the balancer uses. Every connection needs one, and Linux limits them for each
-//! process.
+//! Limits the balancer's use of file descriptors. Every connection needs one, and Linux limits them per process.
 //!
-//! Invariant: the rest of the agent always has some left. Without them it could not reach Docker, and would not
-//! restart a failed container. When the balancer has used its share, new clients are disconnected at once. The
-//! clients of one port get at most three quarters, so that one busy service does not block all others.
+//! Invariant: some are always reserved for the rest of the agent, which otherwise could not reach Docker or restart a
+//! failed container. Once the balancer has used up its share, new clients are disconnected immediately. The clients of
+//! one port get at most three quarters of the share, so that one busy service cannot starve the others.
 
 use std::sync::{
     Arc,
@@ -33,7 +32,7 @@ pub(crate) struct DescriptorPermit {
     count: u64,
 }
 
-/// The figures for `/metrics`.
+/// The values exported at `/metrics`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MeasuredDescriptors {
     pub most: u64,

@@ -1,7 +1,7 @@
-//! Why a request got no response from an instance, and what follows: the status for the client, and the outcome that
-//! counts for the instance.
+//! Why a request did not get a response from an instance, and the consequences: the status returned to the client, and
+//! the outcome recorded for the instance.
 //!
-//! An instance is blamed only for what it did, not for what the client or this node did.
+//! Failures caused by the client or by this node never count against the instance.
 
 use std::{io, time::Duration};
 

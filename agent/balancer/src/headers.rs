@@ -1,9 +1,9 @@
 //! The headers that a proxy must remove, add or change (RFC 9110, 7.6; RFC 7239).
 //!
-//! Invariant: headers about one connection are not passed on. The balancer sets the headers that name the client, its
-//! host and its protocol. It accepts earlier values only from proxies that the service trusts (`forwarded_from`) and
-//! removes all others, because applications rely on them. Each of these headers is one line, because many
-//! applications read only the first.
+//! Invariant: hop-by-hop headers are not forwarded. The balancer sets the headers that identify the client, the
+//! requested host and the protocol. Because applications rely on these headers, existing values are accepted only from
+//! proxies that the service trusts (`forwarded_from`) and removed otherwise. Each of them is sent as a single line,
+//! because many applications read only the first.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -105,8 +105,8 @@ pub(crate) fn host<B>(request: &Request<B>) -> Result<Option<&str>, BadTarget> {
     first.map(|host| host.to_str().map_err(|_| BadTarget)).transpose()
 }
 
-/// Whether the client wants to switch to another protocol, such as WebSocket. A switch to HTTP/2 is refused: the
-/// balancer could not see its requests. Clients can speak HTTP/2 from the start.
+/// Whether the client wants to upgrade to another protocol, such as WebSocket. An upgrade to HTTP/2 is not accepted,
+/// because the balancer could not see its requests. Clients can speak HTTP/2 from the start instead.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     let wanted = headers.get_all(header::UPGRADE);
     wanted.iter().next().is_some()

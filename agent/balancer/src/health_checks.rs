@@ -1,7 +1,9 @@
-//! Active health checks: the balancer connects to each endpoint of a port at an interval, or sends a GET request.
+//! Active health checks: the balancer periodically connects to each endpoint of a port, or sends it a GET request.
 //!
-//! Invariant: one round ends before the next begins, so an endpoint that hangs is not checked twice at a time.
-//! Requests never wait for a check. `agent/core` decides what a result means (`balance/ejection`).
+//! Invariant: a round finishes before the next one starts, so a hanging endpoint is never checked twice concurrently.
+//! Requests never wait for a check.
+//!
+//! See `balance/ejection` in `agent/core` for how results are evaluated.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,12 +1,14 @@
-//! Forwards HTTP requests, each to one instance, over pooled connections.
+//! Forwards each HTTP request to one instance, over pooled connections.
 //!
-//! Clients speak HTTP/1.1 or HTTP/2. Instances speak the protocol in the service's policy. Each request holds a lease
-//! of its endpoint, even if it shares a connection.
-//! Invariant: a request is sent again only if no instance has processed it, or if it is idempotent and has no body.
-//! It is sent at most twice to the same instance, and further attempts are limited by the service's retry budget.
-//! Invalid input ends with an error status or a closed connection. Only heads are buffered as a whole.
-//! Deliberately not here: the choice of the endpoint (`service_port`), headers (`headers`), the balancer's own
-//! responses (`error_response`).
+//! Clients speak HTTP/1.1 or HTTP/2. Instances speak the protocol set in the service's policy. Each request holds a
+//! lease on its endpoint, even if it shares a connection.
+//!
+//! Invariant: a request is retried only if no instance has processed it, or if it is idempotent and has no body. It is
+//! sent to the same instance at most twice, and further attempts are limited by the service's retry budget. Invalid
+//! input results in an error status or a closed connection. Only message heads are fully buffered.
+//!
+//! See `service_port` for endpoint selection, `headers` for header rewriting, and `error_response` for the balancer's
+//! own responses.
 
 use std::{cell::Cell, net::SocketAddr, pin::pin, rc::Rc, sync::Arc, time::Duration};
 

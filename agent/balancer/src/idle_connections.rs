@@ -1,8 +1,8 @@
-//! Detects idle connections of clients, so that they cost little and end in time.
+//! Detects idle client connections, to release their buffers and eventually close them.
 //!
-//! Once all requests of an HTTP/1.1 connection are answered and nothing has moved on it for a second, `http` frees its
-//! buffers and keeps only the socket. A connection on which nothing moves for the service's idle timeout is closed.
-//! Every byte in either direction counts as activity.
+//! Once all requests on an HTTP/1.1 connection have been answered and it has been idle for a second, `http` frees its
+//! buffers and keeps only the socket. A connection that stays idle for the service's idle timeout is closed. Every byte
+//! in either direction counts as activity.
 
 use std::{
     cell::Cell,
@@ -86,8 +86,8 @@ pub(crate) enum Idle {
     TimedOut,
 }
 
-/// Returns when nothing has moved for `quiet` and at least one request was made and all are answered, or when nothing has
-/// moved for `timeout`.
+/// Returns when the connection has been inactive for `quiet` with at least one request completed and none outstanding,
+/// or when it has been inactive for `timeout`.
 pub(crate) async fn until_idle(
     activity: &Activity,
     requests: &OpenRequests,

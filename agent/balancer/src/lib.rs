@@ -1,11 +1,11 @@
-//! The balancer of one node: accepts connections to published ports and virtual addresses, and forwards requests to
+//! A node's load balancer: accepts connections to published ports and virtual addresses, and forwards requests to
 //! instances.
 //!
 //! `Balancer` is the control task. It receives endpoints from the leader and configures the ports. Traffic runs on
-//! threads of its own, which never wait for the control task. If all masters are gone, the balancer continues with
-//! the endpoints it received last and with what it observes itself.
-//! Deliberately not here: the choice of an endpoint (`agent/core`, `balance`), which instances are endpoints (the
-//! leader).
+//! dedicated threads, which never wait for the control task. If all masters are down, the balancer keeps working with
+//! the last endpoints it received and with its own observations.
+//!
+//! The leader decides which instances are endpoints. See `balance` in `agent/core` for endpoint selection.
 
 mod access_log;
 mod balancer;

@@ -1,7 +1,7 @@
-//! Measures the load of all ports, for the masters and for `/metrics`.
+//! Measures the load on all ports, for the masters and for `/metrics`.
 //!
-//! Invariant: each report covers everything since the previous one, including ports and endpoints that were removed
-//! in between. Measuring delays no request: counters are atomics.
+//! Invariant: each report covers everything since the previous one, including ports and endpoints that were removed in
+//! between. The counters are atomics, so measuring never blocks a request.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Runs the tasks that hyper starts for a connection on the thread of that connection.
+//! Runs the tasks that hyper spawns for a connection on that connection's thread.
 
 use hyper::rt::Executor;
 use tokio::task;

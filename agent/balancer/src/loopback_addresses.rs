@@ -1,8 +1,9 @@
-//! Adds and removes addresses of services on the loopback interface, over netlink.
+//! Adds and removes service addresses on the loopback interface, using netlink.
 //!
-//! Invariant: only addresses with this node's label are removed. An address that already exists is used as it is:
-//! agents on one machine share it, and their balancers share the port.
-//! Deliberately not here: which addresses there should be (`balancer/virtual_addresses`).
+//! Invariant: only addresses with this node's label are removed. An address that already exists is reused: agents on
+//! the same machine share it, and their balancers share the port.
+//!
+//! See `balancer/virtual_addresses` for which addresses should exist.
 
 mod netlink;
 
@@ -48,10 +49,10 @@ impl Loopback {
         }
     }
 
-    /// Adds the address unless it exists.
+    /// Adds the address unless it already exists.
     ///
     /// # Errors
-    /// The kernel refuses it.
+    /// The kernel rejects the request.
     pub fn hold(&self, address: Ipv4Addr) -> io::Result<()> {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
         match ask(self.message(Kind::New, address), flags) {
@@ -60,10 +61,10 @@ impl Loopback {
         }
     }
 
-    /// Removes the address if this node has added it.
+    /// Removes the address if this node added it.
     ///
     /// # Errors
-    /// The kernel refuses it.
+    /// The kernel rejects the request.
     pub fn release(&self, address: Ipv4Addr) -> io::Result<()> {
         match ask(self.message(Kind::Delete, address), 0) {
             // It is gone, or another node has added it: the label does not match.
@@ -75,7 +76,7 @@ impl Loopback {
     /// Returns the addresses that this node has added.
     ///
     /// # Errors
-    /// The kernel does not answer.
+    /// The netlink request fails.
     pub fn held(&self) -> io::Result<Vec<Ipv4Addr>> {
         let held = all()?.into_iter().filter(|held| *held.label == *self.label);
         Ok(held.map(|held| held.address).collect())
@@ -84,7 +85,7 @@ impl Loopback {
     /// Returns the first address of an interface.
     ///
     /// # Errors
-    /// The kernel does not answer.
+    /// The netlink request fails.
     pub fn address_of(&self, interface: &str) -> io::Result<Option<Ipv4Addr>> {
         Ok(all()?.into_iter().find(|held| held.label == interface).map(|held| held.address))
     }
@@ -94,11 +95,11 @@ impl Loopback {
     }
 }
 
-/// Returns the IPv4 addresses of this machine, without virtual addresses of services (whichever agent added them) and
-/// without those of Docker's user-defined networks.
+/// Returns the IPv4 addresses of this machine, excluding virtual service addresses (whichever agent added them) and the
+/// addresses of Docker's user-defined networks.
 ///
 /// # Errors
-/// The kernel does not answer.
+/// The netlink request fails.
 pub fn machine_addresses() -> io::Result<Vec<Ipv4Addr>> {
     let is_service = |label: &str| label.starts_with("lo:") && label.len() == LONGEST_LABEL;
     let is_network = |label: &str| {

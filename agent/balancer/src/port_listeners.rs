@@ -1,10 +1,10 @@
-//! The threads that accept connections and carry all traffic, each with an async runtime of its own.
+//! The threads that accept connections and carry all traffic, each with its own async runtime.
 //!
-//! Invariant: a connection stays on the thread that accepted it, so its state needs no locks. All threads listen on
-//! every published port (`SO_REUSEPORT`), and the kernel distributes the connections. When the agent stops, the threads
-//! finish open requests first.
-//! Deliberately not here: which ports are open (`balancer`), ports that stay open while the agent restarts
-//! (`socket_store`).
+//! Invariant: a connection stays on the thread that accepted it, so its state does not need locks. All threads listen
+//! on every published port (`SO_REUSEPORT`), and the kernel distributes the connections. On shutdown, the threads
+//! finish in-flight requests first.
+//!
+//! See `balancer` for which ports are open, and `socket_store` for how they stay open while the agent restarts.
 
 use std::{
     io,
@@ -120,7 +120,7 @@ impl ListenerThreads {
         Ok(Self { orders, running, descriptors, sockets, stop: stop.clone() })
     }
 
-    /// Waits until the threads have finished the open requests and ended.
+    /// Waits until the threads have finished the in-flight requests and exited.
     pub(crate) async fn ended(self) {
         drop((self.orders, self.sockets));
         self.running.close();

@@ -1,9 +1,10 @@
-//! The PROXY protocol: receives the client's address from trusted load balancers, and sends it to instances that want
+//! The PROXY protocol: receives the client's address from trusted load balancers, and sends it to instances that expect
 //! it.
 //!
-//! Invariant: not a byte after the header is read. A connection from a trusted load balancer without a valid header
-//! is closed.
-//! Deliberately not here: the format of the header (`agent/core`, `proxy_protocol`).
+//! Invariant: nothing is read past the header. A connection from a trusted load balancer without a valid header is
+//! closed.
+//!
+//! See `proxy_protocol` in `agent/core` for the header format.
 
 use std::{io, net::SocketAddr, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Streams the body of a request to an instance.
+//! Streams a request body to an instance.
 //!
-//! Invariant: bodies are not buffered as a whole. Up to [`KEPT_BYTES`] are kept while an instance that speaks HTTP/2
-//! may still refuse the request unprocessed, so that it can be sent to another one. A client that sends too much, or
-//! too slowly, ends only its own request, and no instance is blamed for it.
+//! Invariant: bodies are never fully buffered. Up to [`KEPT_BYTES`] are kept while an HTTP/2 instance may still reject
+//! the request without processing it, so that it can be retried on another instance. A client that sends too much data,
+//! or sends it too slowly, fails only its own request, and the failure does not count against any instance.
 
 use std::{
     cell::{Cell, RefCell},
@@ -86,10 +86,10 @@ pub(crate) struct Upload {
 }
 
 impl RequestBody {
-    /// `keeps`: the instance may refuse the request unprocessed, so the first bytes are kept.
+    /// If `keeps` is set, the instance may reject the request without processing it, so the first bytes are kept.
     ///
     /// # Errors
-    /// The announced length is above the limit.
+    /// The declared length exceeds the limit.
     pub(crate) fn of(body: Incoming, limits: UploadLimits, keeps: bool) -> Result<Self, UploadError> {
         if body.is_end_stream() {
             return Ok(Self::Empty);
@@ -143,8 +143,8 @@ impl Upload {
         self.fault.get()
     }
 
-    /// How much longer the client may be silent; `None` = the balancer does not wait for the client. If no time is
-    /// left, the request fails with [`UploadError::TooSlow`].
+    /// How much longer the client may stall; `None` = the balancer is not waiting for the client. If no time is left,
+    /// the request fails with [`UploadError::TooSlow`].
     pub(crate) fn patience(&self) -> Option<Duration> {
         let waited = self.waited.get() + self.asked.get()?.elapsed();
         let left = self

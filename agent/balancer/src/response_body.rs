@@ -1,7 +1,7 @@
-//! Streams the body of a response to the client.
+//! Streams a response body to the client.
 //!
-//! Invariant: nothing is buffered. The endpoint's lease is held until the last byte. Only then the connection goes
-//! back to the pool.
+//! Invariant: nothing is buffered. The lease on the endpoint is held until the last byte, and only then does the
+//! connection return to the pool.
 
 use std::{
     convert::Infallible,

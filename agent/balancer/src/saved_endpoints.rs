@@ -1,9 +1,9 @@
-//! Saves the endpoints and certificates on disk, so that an agent that restarts without masters serves its ports
-//! again.
+//! Persists endpoints and certificates, so that an agent can serve its ports after a restart even if the masters are
+//! down.
 //!
-//! Invariant: saving never delays traffic. There is one write at a time, of the newest endpoints, with a pause after
-//! each. A file that cannot be read counts as absent. Certificates contain private keys, so only the agent's own user
-//! may read their folder.
+//! Invariant: saving never delays traffic. Only one write runs at a time. It saves the latest endpoints and is followed
+//! by a pause. An unreadable file is treated as missing. The certificates include private keys, so their directory is
+//! readable only by the agent's user.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,7 +47,7 @@ pub(crate) struct EndpointsToSave {
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// The folder of the saved files. Cheap to clone.
+/// The directory of the saved files. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct SavedEndpoints {
     folder: Arc<Path>,
@@ -65,8 +65,8 @@ impl SavedEndpoints {
         Self { folder: folder.into(), certificates, newer_certificates: Arc::default() }
     }
 
-    /// Saves certificates in this folder instead, because no disk may hold their private keys. Removes those that are on
-    /// the disk. `None` = certificates are not saved. Blocks.
+    /// Saves certificates in this directory instead, because their private keys must not be written to disk. Removes
+    /// any that are already on disk. `None` = certificates are not saved. Blocks.
     #[must_use]
     pub fn with_certificates_in(self, folder: Option<&Path>) -> Self {
         match fs::remove_dir_all(self.folder.join(CERTIFICATES)) {

@@ -1,8 +1,8 @@
-//! The names and virtual addresses of services, shared by the balancer, which writes them, and the agent's name
-//! server, which reads them.
+//! Service names and virtual addresses, written by the balancer and read by the agent's name server.
 //!
-//! An agent that may not add addresses to the machine offers neither, and logs a warning once.
-//! Deliberately not here: what a name resolves to (`agent/core`, `names`), the name server (`agent`, `names`).
+//! An agent without permission to add addresses to the machine provides neither, and logs a warning once.
+//!
+//! See `names` in `agent/core` for name resolution, and `names` in `agent` for the name server.
 
 use std::sync::Arc;
 

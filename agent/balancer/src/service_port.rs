@@ -1,8 +1,8 @@
-//! One port of one service on this node: its current endpoints, and the requests that wait for one.
+//! One port of one service on this node: its current endpoints, and the requests that are waiting for an endpoint.
 //!
-//! Invariant: policy and endpoints are one value that is replaced as a whole, and a request keeps the value it began
-//! with. At most `limits.pending` requests wait, and none longer than the connect timeout, or than `hold` if there is
-//! no endpoint at all.
+//! Invariant: the policy and the endpoints form one value that is replaced atomically, and a request keeps the value it
+//! started with. At most `limits.pending` requests wait, each for at most the connect timeout, or at most `hold` if
+//! there are no endpoints at all.
 
 use std::{
     cell::RefCell,
@@ -293,7 +293,7 @@ impl ServicePort {
         self.try_lease_from(self.state.load_full(), hint, tried)
     }
 
-    /// Leases an endpoint from this state, or from the newest if the chosen endpoint was removed in the meantime.
+    /// Leases an endpoint from this state, or from the latest state if the chosen endpoint was removed in the meantime.
     pub(crate) fn try_lease_from(
         self: &Arc<Self>,
         mut state: Arc<PortState>,
@@ -423,7 +423,7 @@ impl ServicePort {
 }
 
 impl LeasedEndpoint {
-    /// A number that names the endpoint to its client without revealing its id.
+    /// A number that identifies the endpoint to its client without revealing its id.
     pub(crate) fn mark(&self) -> u64 {
         self.lease.mark()
     }
@@ -445,7 +445,7 @@ impl LeasedEndpoint {
         &self.state.policy
     }
 
-    /// Records how the request ended for the endpoint. The response's body may still be on its way.
+    /// Records the result of the request for the endpoint. The response body may still be in transit.
     pub(crate) fn note(&mut self, ending: Ending) {
         if std::mem::replace(&mut self.is_noted, true) {
             return;

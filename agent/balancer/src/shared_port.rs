@@ -1,7 +1,7 @@
-//! A port that several services share by host and path, and the enum for both kinds of port.
+//! A port that several services share by host and path, and the enum that covers both kinds of port.
 //!
-//! Invariant: routes and certificates are one value that is replaced as a whole. A connection keeps the certificate
-//! it began with, and a request keeps its route.
+//! Invariant: the routes and certificates form one value that is replaced atomically. A connection keeps the
+//! certificate it started with, and a request keeps its route.
 
 use std::{
     net::IpAddr,
@@ -160,8 +160,8 @@ impl PortOwner {
     }
 }
 
-/// A connection whose request waits for an instance or its response is not idle. `request`: the route's own time
-/// limit.
+/// A connection whose request is waiting for an instance or a response is not idle. `request` is the route's own
+/// timeout.
 pub(crate) fn longest_silence(policy: &BalancePolicy, request: Option<Duration>) -> Duration {
     let timeouts = policy.timeouts;
     let waits = timeouts

@@ -1,12 +1,14 @@
-//! Keeps listening sockets open while the agent restarts, so that no connection is refused meanwhile.
+//! Keeps listening sockets open while the agent restarts, so that no connection is refused during the restart.
 //!
-//! systemd has a duplicate of each socket and passes them to the next agent (its file descriptor store). Connections
-//! and datagrams that arrive while no agent runs wait in the kernel. An agent that systemd did not start keeps nothing:
-//! its ports close with it.
-//! Invariant: an open port uses all sockets that are stored for its address. The kernel distributes connections among
-//! them, and those of a socket without a reader would wait forever. Sockets of a port that is not open any more are
-//! closed for all processes.
-//! Deliberately not here: which ports are open (`balancer`), messages to systemd (`skein_shell::systemd`).
+//! systemd holds a duplicate of each socket in its file descriptor store and passes it to the next agent process.
+//! Connections and datagrams that arrive while no agent is running are queued by the kernel. If the agent was not
+//! started by systemd, nothing is stored, and its ports close when it exits.
+//!
+//! Invariant: an open port uses all sockets stored for its address. The kernel distributes connections among them, so
+//! connections to a socket without a reader would wait forever. When a port is closed, its sockets are closed for all
+//! processes.
+//!
+//! See `skein_shell::systemd` for the messages to systemd.
 
 use std::{
     collections::BTreeMap,
@@ -90,8 +92,8 @@ impl SocketStore {
         Self(Some(Arc::new(Store { manager, sockets: Mutex::new(sockets) })))
     }
 
-    /// Returns at least `count` non-blocking sockets that listen at this address: those of the last run, and for the rest
-    /// new ones from `bind`. They stay open until [`Self::release`] and [`Self::close_unused`].
+    /// Returns at least `count` non-blocking sockets that listen on this address. Sockets of the previous run are
+    /// reused, and `bind` creates the rest. They stay open until [`Self::release`] and [`Self::close_unused`].
     ///
     /// # Errors
     /// The port cannot be opened.
@@ -109,7 +111,7 @@ impl SocketStore {
         Ok(sockets)
     }
 
-    /// Ends one use of these sockets. They stay open until [`Self::close_unused`], in case that another service takes
+    /// Releases one use of these sockets. They stay open until [`Self::close_unused`], in case another service takes
     /// over the port.
     pub fn release(&self, key: SocketKey) {
         let Some(store) = &self.0 else { return };
@@ -118,7 +120,7 @@ impl SocketStore {
         }
     }
 
-    /// Closes the sockets that nothing uses, those of earlier runs included.
+    /// Closes all unused sockets, including the ones inherited from earlier runs.
     pub fn close_unused(&self, part: ListeningPart) {
         let Some(store) = &self.0 else { return };
         store.lock().retain(|key, stored| {

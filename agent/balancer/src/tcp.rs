@@ -1,11 +1,12 @@
-//! Forwards TCP connections (mode `tcp`): bytes in both directions, unchanged.
+//! Forwards TCP connections (`tcp` mode) by copying bytes unchanged in both directions.
 //!
-//! Another endpoint is tried only while none has accepted the connection. A client then stays with its endpoint until
-//! one of them closes the connection. There is one exception: if the endpoint is removed and the client speaks
-//! HTTP/1.1, its next request goes to another endpoint. A rollout therefore loses no requests on kept-alive
-//! connections. A connection without activity is closed after the idle timeout. When the agent stops, a connection
-//! ends once no answer is outstanding.
-//! Deliberately not here: where a request begins and ends (`agent/core`, `balance::http1`).
+//! Other endpoints are tried only until one accepts the connection. The client then stays with that endpoint until
+//! either side closes the connection. There is one exception: if the endpoint is removed and the client speaks
+//! HTTP/1.1, its next request goes to another endpoint, so a rollout does not drop requests on keep-alive connections.
+//! An inactive connection is closed after the idle timeout. On shutdown, a connection is closed once no response is
+//! outstanding.
+//!
+//! See `balance::http1` in `agent/core` for how request boundaries are detected.
 
 use std::{
     cell::{Cell, RefCell},
@@ -50,7 +51,7 @@ thread_local! {
 
 /// How the use of an endpoint ended.
 enum Relayed {
-    /// The client's connection has ended, too.
+    /// The client's connection has also closed.
     Ended,
     /// The endpoint was removed and no request is open: the client's next request goes to another endpoint.
     Released,
@@ -75,7 +76,7 @@ struct Relay<'a> {
     is_asking: Cell<bool>,
 }
 
-/// Serves one client's connection until either side closes it, or until the agent stops and no answer is outstanding.
+/// Serves one client's connection until either side closes it, or until the agent stops and no response is outstanding.
 pub(crate) async fn serve(
     mut client: TcpStream,
     peer: SocketAddr,

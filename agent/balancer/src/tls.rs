@@ -1,6 +1,6 @@
-//! TLS termination: selects certificates by host name, and limits the time of handshakes.
+//! TLS termination: selects certificates by host name and enforces the handshake timeout.
 //!
-//! Invariant: there is one crypto provider, ring. A certificate that does not match its key is refused before a port
+//! Invariant: ring is the only crypto provider. A certificate that does not match its key is rejected before any port
 //! uses it.
 
 use std::{sync::Arc, time::Duration};

@@ -1,9 +1,10 @@
-//! Forwards datagrams. Each source has a session with one endpoint for as long as either of them sends something.
+//! Forwards datagrams. Each source has a session with one endpoint for as long as either side keeps sending.
 //!
-//! Invariant: a session belongs to one source, one local address and one endpoint, whose lease it holds. A thread has
-//! at most [`MAX_SESSIONS`] for each port, and each ends after a bounded silence. A removed endpoint gets no new
-//! datagrams, and can still answer for [`LINGER`]. A datagram that cannot be forwarded is dropped.
-//! Deliberately not here: which ports are open (`balancer`), the choice of the endpoint (`agent/core`, `balance`).
+//! Invariant: a session belongs to one source, one local address and one endpoint, on which it holds a lease. A thread
+//! has at most [`MAX_SESSIONS`] sessions per port, and each expires after a bounded idle time. A removed endpoint
+//! receives no new datagrams, but can still reply for [`LINGER`]. A datagram that cannot be forwarded is dropped.
+//!
+//! See `balance` in `agent/core` for endpoint selection.
 
 use std::{
     cell::{Cell, RefCell},

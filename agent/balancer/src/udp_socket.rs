@@ -1,7 +1,7 @@
-//! UDP sockets that know which local address each datagram was sent to.
+//! UDP sockets that report the local address that each datagram was sent to.
 //!
-//! Invariant: an answer is sent from that address. Clients accept it from no other, and a socket on all addresses
-//! would otherwise use the address that the route prefers.
+//! Invariant: a reply is sent from that address. Clients ignore replies from any other address, and a wildcard socket
+//! would otherwise use the route's preferred source address.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -24,11 +24,13 @@ use tokio::{io::Interest, net::UdpSocket};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct DatagramAddresses {
     pub(crate) source: SocketAddr,
-    /// Unspecified if the kernel did not report it; then the kernel also chooses the address for the answer.
+    /// Unspecified if the kernel did not report it. In that case the kernel also chooses the source address of the
+    /// reply.
     pub(crate) local: IpAddr,
 }
 
-/// Opens a socket on an address that other threads use, too. The kernel assigns each source to one of them.
+/// Opens a socket on an address that is shared with other threads. The kernel assigns each source to one of the
+/// sockets.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<StdUdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_port(true)?;
@@ -59,7 +61,7 @@ pub(crate) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usiz
     })
 }
 
-/// Sends an answer now, or not at all.
+/// Sends a reply immediately, or not at all.
 ///
 /// # Errors
 /// `WouldBlock` if the kernel's buffer is full, or the kernel's error.

@@ -1,7 +1,7 @@
 //! One line of the access log, collected while its request or connection is open.
 //!
-//! Invariant: the line is written when the record is dropped, however the request ended. Its length is bounded,
-//! whatever the client sends.
+//! Invariant: the line is written when the record is dropped, regardless of the outcome of the request. Its length is
+//! bounded for any client input.
 
 use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 

@@ -1,9 +1,9 @@
-//! Passes the endpoints that the leader sends from the session to the balancer.
+//! Passes endpoint updates from the leader session to the balancer.
 //!
-//! Invariant: a session never waits for the balancer. The session's task also sends heartbeats, and a balancer that
-//! is busy with a large service or an unknown host name must not make its node look down. The balancer takes the
-//! newest table when it is ready, so several changes in a row cost one pass. What it reports back goes only to the
-//! session that sent the table, because every leader counts its generations anew.
+//! Invariant: a session never waits for the balancer. The session's task also sends heartbeats, so the node must not
+//! appear down just because the balancer is busy with a large service or an unresolved host name. The balancer reads
+//! the latest table when it is ready, which coalesces consecutive changes into one pass. Its reports go only to the
+//! session that sent the table, because each leader restarts the generation count.
 
 use std::{
     collections::BTreeMap,

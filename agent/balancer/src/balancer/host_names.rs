@@ -1,9 +1,9 @@
 //! Resolves the host names of nodes.
 //!
-//! Invariant: only the first lookup of a name delays the balancer, and only for a short time. Later lookups run in
-//! the background, and the last known address is kept while the resolver does not answer. IPv4 is preferred, because
-//! containers' ports are bound there. An address that the name still has is kept, because an endpoint with another
-//! address loses its counters.
+//! Invariant: only the first lookup of a name delays the balancer, and only briefly. Later lookups run in the
+//! background, and the last known address is kept while the resolver is unreachable. IPv4 is preferred because
+//! container ports are bound to IPv4 addresses. The current address is kept as long as the name still resolves to it,
+//! because an endpoint loses its counters when its address changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,7 +56,8 @@ impl Default for HostNames {
 }
 
 impl HostNames {
-    /// Looks up those of `hosts` that are due, and forgets all others. Returns when the next lookup is due.
+    /// Resolves the `hosts` that are due, and drops all names that are not in `hosts`. Returns when the next lookup is
+    /// due.
     pub(super) async fn learn(&mut self, hosts: impl Iterator<Item = &str>) -> Option<Instant> {
         let names: BTreeSet<&str> = hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect();
         self.known.retain(|name, _| names.contains(name.as_str()));

@@ -1,7 +1,7 @@
 //! Reports published ports that this node cannot listen on.
 //!
-//! Invariant: a port is reported for as long as it cannot be opened. The balancer keeps trying.
-//! Deliberately not here: how it is reported (`worker` attaches it to each instance of the service).
+//! Invariant: a port is reported for as long as it cannot be opened, and the balancer keeps retrying. The agent's
+//! `worker` attaches the warning to each instance of the service.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Makes UDP ports match the endpoints that the leader sent.
+//! Reconciles UDP ports with the endpoints from the leader.
 //!
-//! The same port number can be served for TCP and for UDP.
+//! The same port number can be served for both TCP and UDP.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 

@@ -1,9 +1,9 @@
-//! Virtual addresses of services: adds them to the loopback interface, listens on them, then lets their names
-//! resolve.
+//! Virtual addresses of services: adds them to the loopback interface, listens on them, then lets their names resolve.
 //!
-//! Invariant: an address that belongs to no service any more is removed, even if an earlier run of this agent added
-//! it, but not before the leader has sent all services. A step that fails is logged once and retried.
-//! Deliberately not here: how addresses are added (`loopback_addresses`), traffic (`port_listeners`).
+//! Invariant: an address that no longer belongs to a service is removed, even if an earlier run of this agent added it,
+//! but only after the leader has sent all services. A failed step is logged once and retried.
+//!
+//! See `loopback_addresses` for how addresses are added.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Tests of idle connections, and of the frames on a silent connection of HTTP/2.
+//! Tests of idle connections, and of the frames sent on an idle HTTP/2 connection.
 
 use std::net::Ipv4Addr;
 

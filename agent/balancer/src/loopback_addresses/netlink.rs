@@ -1,7 +1,7 @@
-//! The kernel's messages about IPv4 addresses of interfaces, as rtnetlink(7) describes them.
+//! The kernel messages for IPv4 interface addresses, as described in rtnetlink(7).
 //!
-//! A library that knows every message of rtnetlink took a 25th of the time in which Skein compiles.
-//! Deliberately not here: the headers and attributes of netlink, which `netlink-packet-core` reads and writes.
+//! They are defined here because a library that covers all of rtnetlink took 4 % of Skein's compile time.
+//! `netlink-packet-core` reads and writes the netlink headers and attributes.
 
 use std::net::Ipv4Addr;
 
@@ -39,7 +39,7 @@ pub struct AddressMessage {
 }
 
 impl AddressMessage {
-    /// Asks for the addresses of all interfaces.
+    /// A request for the addresses of all interfaces.
     pub const fn all() -> Self {
         Self {
             kind: Kind::Get as u16,

@@ -1,4 +1,4 @@
-//! Tests of input that must do no harm: malformed, endless, half-open and abandoned connections.
+//! Tests that bad input is harmless: malformed, endless, half-open and abandoned connections.
 
 use std::time::{Duration, Instant};
 

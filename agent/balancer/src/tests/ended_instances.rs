@@ -1,4 +1,4 @@
-//! Tests that an instance that ended on this node gets no requests, whatever the masters say.
+//! Tests that an instance that has exited on this node receives no requests, even if the masters still list it.
 
 use skein_agent_core::HeldInstances;
 use skein_common::{

@@ -1,5 +1,5 @@
-//! Instances for tests, which answer with their number and can count, echo, break, hang and die; and clients that
-//! never stop.
+//! Test instances, which respond with their number and can count, echo, fail, hang and die, and clients that send
+//! requests continuously.
 
 use std::{
     convert::Infallible,

@@ -1,4 +1,4 @@
-//! Tests of many idle connections, and of clients that disconnect in every wrong way.
+//! Tests of many idle connections, and of clients that disconnect uncleanly in various ways.
 
 use std::{net::Ipv4Addr, time::Duration};
 

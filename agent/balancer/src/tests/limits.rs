@@ -1,4 +1,4 @@
-//! Tests of the limits for clients: how much they send, how slowly, for how long, and which headers they may set.
+//! Tests of client limits: size, minimum rate, duration, and which headers a client may set.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Tests of the load reports about real requests.
+//! Tests of load reports, using real requests.
 
 use std::{pin::pin, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Tests that near instances are preferred, by node or by zone, and that the others are used when there is none.
+//! Tests that instances on the same node or in the same zone are preferred, with a fallback to the others.
 
 use skein_common::{
     endpoint::EndpointPlace,

@@ -1,4 +1,4 @@
-//! Restarts of the balancer with a service manager that keeps its sockets.
+//! Tests of balancer restarts under a service manager that keeps the sockets open.
 
 use std::{
     io::{IoSliceMut, Write as _},

@@ -1,4 +1,4 @@
-//! Tests of retries: a request without a response is sent again where that does no harm, and not without end.
+//! Tests of retries: a request without a response is retried only if that is safe, and a limited number of times.
 
 use std::{net::Ipv4Addr, time::Duration};
 

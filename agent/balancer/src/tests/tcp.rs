@@ -1,4 +1,4 @@
-//! Tests of mode `tcp`: what happens to connections whose instance is removed, and what is counted.
+//! Tests of `tcp` mode: what happens to connections whose instance is removed, and what is counted.
 
 use std::{net::Ipv4Addr, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Tests of UDP: a source stays with its endpoint, and gets another one when that is removed or does not listen.
+//! Tests of UDP: a source sticks to its endpoint, and moves to another if that endpoint is removed or not listening.
 
 use std::{
     collections::BTreeSet,
