@@ -1,8 +1,9 @@
-//! Saves volumes, or content that the agent sends, as one backup.
+//! Saves volumes, or data streamed by the agent, as one backup.
 //!
-//! Invariant: the backup is complete, or there is none. The data of a backup that failed stays in the repository, so the
-//! next one does not write it again.
-//! Deliberately not here: reading the files (`volume_source`), refusing incomplete backups (`checked`).
+//! Invariant: a backup is either complete or does not exist. The data of a failed backup stays in the repository, so
+//! the next backup does not have to write it again.
+//!
+//! See `volume_source` for how files are read, and `checked` for how incomplete backups are rejected.
 
 use std::{
     iter::{Once, once},
@@ -25,7 +26,7 @@ use crate::{
     volume_source::{VolumeSource, Watched},
 };
 
-/// Saves the volumes as they are in their folders.
+/// Saves the current content of the volumes' directories.
 pub(crate) fn volumes(
     access: &Access,
     replica: &Replica,

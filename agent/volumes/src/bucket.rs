@@ -1,8 +1,7 @@
-//! A repository in a folder of an S3 bucket.
+//! A repository under a prefix of an S3 bucket.
 //!
-//! Invariant: requests are signed with the keys of the task. No other service is asked for keys, such as the metadata
-//! address of a cloud, and no redirect is followed. Every call ends within a time that follows from its size.
-//! Deliberately not here: what the files contain (`rustic_core`).
+//! Invariant: requests are signed with the task's keys. No other credential source, such as a cloud metadata service,
+//! is queried, and redirects are not followed. Every call has a timeout that depends on its size.
 
 use std::{
     io::{self, ErrorKind as Kind},

@@ -1,10 +1,9 @@
 //! Keeps incomplete backups out of a repository.
 //!
-//! rustic skips files that it cannot read, and even those whose content it cannot store, and then saves the backup
-//! without them. A backup exists once its snapshot file is written, so this is where it is refused.
+//! rustic skips files that it cannot read, and even files whose content it cannot store, and then saves the backup
+//! without them. A backup exists once its snapshot file is written, so this module rejects that write.
 //!
-//! Invariant: no snapshot is written after a problem, or without the agent's consent.
-//! Deliberately not here: where files are (`folder`).
+//! Invariant: a snapshot is never written after an error, or without the agent's confirmation.
 
 use std::sync::Arc;
 

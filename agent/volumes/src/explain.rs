@@ -1,4 +1,4 @@
-//! Turns errors of a repository into sentences that name the cause and what to do.
+//! Converts repository errors into messages that state the cause and the remedy.
 //!
 //! Invariant: pure.
 

@@ -1,8 +1,7 @@
-//! A repository in a folder, which several nodes may share.
+//! A repository in a directory, which several nodes may share.
 //!
-//! Invariant: a file appears under its name only when its whole content is on disk. A folder that cannot be listed is an
-//! error: if it counted as empty, pruning would delete the data of every backup.
-//! Deliberately not here: what the files contain (`rustic_core`).
+//! Invariant: a file appears under its final name only when all of its content is on disk. A directory that cannot be
+//! listed is an error: if it were treated as empty, pruning would delete the data of every backup.
 
 use std::{
     fs::{self, File},
@@ -29,7 +28,8 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct Folder(PathBuf);
 
 impl Folder {
-    /// The folder must exist: an empty one would otherwise replace a file system that is not mounted.
+    /// The directory must already exist. Otherwise an empty one would take the place of a file system that is not
+    /// mounted.
     pub(crate) fn open(location: &str) -> Result<Self, String> {
         let folder = Path::new(location);
         if !folder.is_absolute() {
@@ -45,8 +45,8 @@ impl Folder {
         }
     }
 
-    /// Waits until no other process creates or prunes the repository. The lock ends with the returned file, also when
-    /// the process is killed.
+    /// Waits until no other process is creating or pruning the repository. The lock is released when the returned file
+    /// is closed, even if the process is killed.
     pub(crate) fn lock(&self) -> io::Result<File> {
         let file = File::options().create(true).truncate(false).write(true).open(self.0.join(LOCK))?;
         // A file system without locks, such as some FUSE ones, works like an object store.

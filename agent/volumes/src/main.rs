@@ -1,8 +1,9 @@
-//! `skein-volumes`: carries out one task with a repository of backups for the agent that started it.
+//! `skein-volumes`: runs one task against a backup repository for the agent that started it.
 //!
-//! Invariant: the password arrives on standard input, never in arguments or the environment. The process ends with its
-//! agent, and the kernel stops it first if memory runs out.
-//! Deliberately not here: Docker, and which volumes are saved when (`agent/src/volume_tasks`).
+//! Invariant: the password is passed on standard input, never in arguments or the environment. The process exits when
+//! its agent does, and the kernel kills it first when memory runs out.
+//!
+//! See `agent/src/volume_tasks` for the agent's side, including all access to Docker.
 
 mod backup;
 mod bucket;

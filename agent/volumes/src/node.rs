@@ -1,7 +1,6 @@
-//! Files of a volume as restic describes them, and back.
+//! Converts the metadata of a volume's files to and from restic's format.
 //!
-//! Invariant: owners are numbers. Users of a container have other names on the node, or none.
-//! Deliberately not here: the content of files.
+//! Invariant: owners are stored as numeric ids, because a container's users have different names on the node, or none.
 
 use std::{
     ffi::OsStr,

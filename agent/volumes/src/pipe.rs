@@ -1,8 +1,7 @@
-//! The pipes to the agent: messages in both directions, and content between them.
+//! The pipes to the agent, which carry messages in both directions, interleaved with data.
 //!
-//! Invariant: content that ends without [`ToProcess::End`] is an error, so a backup that was cut off is never taken for
-//! a complete one. When the agent is gone, the process ends.
-//! Deliberately not here: what the messages mean.
+//! Invariant: data that ends without [`ToProcess::End`] is an error, so a truncated backup is never mistaken for a
+//! complete one. The process exits when the agent is gone.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -101,8 +100,8 @@ impl Read for Incoming {
     }
 }
 
-/// Watches the agent from now on. Returns a function that tells it that all volumes were read, and waits until it
-/// agrees to save the backup.
+/// Starts watching the agent. Returns a function that notifies the agent that all volumes were read, and waits for its
+/// confirmation to save the backup.
 pub(crate) fn consent() -> Consent {
     let (agreed, answer) = mpsc::channel();
     thread::spawn(move || {

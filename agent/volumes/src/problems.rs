@@ -1,6 +1,6 @@
-//! Collects what went wrong while rustic went on.
+//! Collects the errors that rustic skips over.
 //!
-//! Invariant: the first problem is the one that is reported, because later ones often follow from it.
+//! Invariant: the first error is the one that is reported, because it often causes the later ones.
 
 use std::{
     io,
@@ -26,7 +26,7 @@ impl Problems {
         self.lock().first.get_or_insert(reason);
     }
 
-    /// A file that was deleted since its folder was listed is no problem.
+    /// It is not an error if a file was deleted after its directory was listed.
     pub(crate) fn unreadable(&self, path: &Path, error: &io::Error) {
         if error.kind() == io::ErrorKind::NotFound {
             return;

@@ -1,4 +1,4 @@
-//! Counts what was read or written, and tells the agent every second.
+//! Counts what has been read or written, and reports it to the agent every second.
 //!
 //! Invariant: counting never waits for the agent.
 
@@ -30,7 +30,7 @@ struct Counters {
 }
 
 impl Progress {
-    /// Starts to report, until the process ends.
+    /// Starts reporting, and continues until the process exits.
     pub(crate) fn report() -> Self {
         let progress = Self::default();
         let counters = Arc::clone(&progress.0);

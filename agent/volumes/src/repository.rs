@@ -1,8 +1,7 @@
-//! Opens a repository, and creates it for its first backup.
+//! Opens a repository, creating it for the first backup.
 //!
-//! Invariant: if several nodes create a repository at the same time, one does it and the others use it. With two keys,
-//! each node could read only its own backups.
-//! Deliberately not here: what is done with it.
+//! Invariant: if several nodes try to create a repository concurrently, one succeeds and the others use its repository.
+//! With two keys, each node could read only its own backups.
 
 use std::{fs::File, sync::Arc, thread, time::Duration};
 

@@ -1,11 +1,12 @@
-//! Writes a backup into new folders, or sends its content to the agent.
+//! Restores a backup into new directories, or streams its content to the agent.
 //!
-//! rustic's own restore writes out the holes of sparse files, only logs owners that it cannot set, and panics when the
-//! disk is full.
+//! rustic's own restore is not used because it fills in the holes of sparse files, only logs a failure to set an owner,
+//! and panics when the disk is full.
 //!
-//! Invariant: nothing outside the new folders is touched, whatever names the backup contains. When this returns, the
-//! files are on disk.
-//! Deliberately not here: what happens to older content (`agent/src/volume_tasks`).
+//! Invariant: nothing outside the new directories is modified, regardless of the paths in the backup. When the restore
+//! returns, the files are on disk.
+//!
+//! See `agent/src/volume_tasks` for what happens to a volume's previous content.
 
 use std::{
     collections::HashMap,
@@ -42,7 +43,7 @@ const HOLE: usize = 4096;
 
 type Indexed = Repository<IndexedFullStatus>;
 
-/// Writes volumes of a backup into folders that do not exist yet.
+/// Restores volumes of a backup into directories that do not exist yet.
 pub(crate) fn volumes(
     access: &Access,
     backup: &str,
@@ -69,7 +70,7 @@ pub(crate) fn volumes(
     Ok(Vec::new())
 }
 
-/// Sends the saved output of a program to the agent.
+/// Sends the saved output of a command to the agent.
 pub(crate) fn content(access: &Access, backup: &str) -> Result<Vec<Backup>, String> {
     let (repository, snapshot) = find(access, backup)?;
     let path = snapshots::saved_content(&snapshot).filter(|_| snapshots::is_content(&snapshot));

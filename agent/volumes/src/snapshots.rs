@@ -1,9 +1,10 @@
 //! Lists and deletes backups, which restic calls snapshots.
 //!
-//! A backup says whose it is in terms that `restic snapshots` shows: the host is the node, and tags name service and
-//! replica. The content of a volume that is being copied has a tag of its own instead. It is no backup.
+//! A backup identifies its origin in fields that `restic snapshots` shows: the host is the node, and tags hold the
+//! service and the replica. The content of a volume that is being copied has a separate tag instead and does not count
+//! as a backup.
 //!
-//! Invariant: snapshots without these tags are not Skein's, and are neither listed nor deleted.
+//! Invariant: snapshots without these tags do not belong to Skein, and are neither listed nor deleted.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +40,7 @@ pub(crate) fn content_tags(replica: &Replica) -> String {
     format!("{},{CONTENT}", tags(replica))
 }
 
-/// Returns the file that a program's output becomes in a backup.
+/// Returns the path under which a command's output is stored in a backup.
 pub(crate) fn content_path(Replica { service, slot, .. }: &Replica) -> PathBuf {
     PathBuf::from(format!("/{service}.{slot}.dump"))
 }
@@ -76,7 +77,7 @@ pub(crate) fn is_content(snapshot: &SnapshotFile) -> bool {
     snapshot.tags.contains(CONTENT)
 }
 
-/// Returns the only path of a program's output.
+/// Returns the single path of a saved command output.
 pub(crate) fn saved_content(snapshot: &SnapshotFile) -> Option<&Path> {
     snapshot.paths.iter().next().map(Path::new)
 }
@@ -86,7 +87,7 @@ pub(crate) fn all(repository: &Repository) -> RusticResult<Vec<SnapshotFile>> {
     repository.get_all_snapshots().or_else(|_| repository.get_all_snapshots())
 }
 
-/// Returns the backups, newest first.
+/// Returns the backups, most recent first.
 pub(crate) fn list(access: &Access, service: Option<&str>, slot: Option<u32>) -> Result<Vec<Backup>, String> {
     let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
     let snapshots = all(&repository).map_err(|error| access.explain(&error))?;
@@ -117,7 +118,7 @@ pub(crate) fn prune(access: &Access, service: &str, keep: Keep) -> Result<Vec<Ba
     list(access, Some(service), None)
 }
 
-/// Deletes the content of a copy that has ended, and of those that were never deleted.
+/// Deletes the content of a finished copy, and any left over from earlier copies.
 pub(crate) fn delete_copy(access: &Access, id: &str) -> Result<(), String> {
     let Some(repository) = access.existing()? else { return Ok(()) };
     let deleted = || -> RusticResult<()> {

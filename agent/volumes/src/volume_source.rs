@@ -1,8 +1,10 @@
 //! Reads the files of volumes for a backup.
 //!
-//! Invariant: a volume is a folder below `/` of the backup, with the name, owner and mode that it has. Folders come
-//! before their content, and names in order, as restic requires. Other file systems below a volume belong to it.
-//! Deliberately not here: which files have changed, and how they are stored (`rustic_core`).
+//! Invariant: each volume becomes a directory under `/` in the backup, with the volume's name, owner and mode.
+//! Directories come before their contents and names are sorted, as restic requires. File systems mounted inside a
+//! volume are included.
+//!
+//! `rustic_core` detects which files have changed, and stores them.
 
 use std::{
     ffi::OsString,

@@ -1,11 +1,13 @@
-//! Messages between the agent and `skein-volumes`, the process that reads and writes repositories of backups.
+//! Messages between the agent and `skein-volumes`, the process that reads and writes backup repositories.
 //!
-//! The agent writes one [`Task`] to the input of the process, and then [`ToProcess`] messages. The process writes
-//! [`FromProcess`] messages to its output. Each message is a line of JSON, and `Data` is followed by that many bytes.
+//! The agent writes one [`Task`] to the process's standard input, followed by [`ToProcess`] messages. The process
+//! writes [`FromProcess`] messages to its standard output. Each message is a line of JSON, and a `Data` message is
+//! followed by the number of bytes that it specifies.
 //!
-//! Invariant: a backup is saved only after the agent has sent [`ToProcess::End`]. If either of them ends before, no
-//! backup is left, complete or not.
-//! Deliberately not here: pipes and processes (`agent/src/volume_tasks`, `agent/volumes`).
+//! Invariant: a backup is saved only after the agent has sent [`ToProcess::End`]. If either process exits before that,
+//! no backup is left behind, complete or partial.
+//!
+//! See `agent/src/volume_tasks` and `agent/volumes` for the two ends of the pipes.
 
 use std::path::PathBuf;
 
@@ -21,7 +23,7 @@ pub struct Task {
 /// A repository in the format of restic. It has no `Debug`, because it contains a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repository {
-    /// An absolute folder, or `s3://BUCKET/FOLDER`.
+    /// An absolute directory path, or `s3://BUCKET/PREFIX`.
     pub location: String,
     pub password: String,
     /// Only for a bucket.
@@ -32,7 +34,7 @@ pub struct Repository {
 /// How a bucket is reached.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct S3Access {
-    /// URL of the server; empty = that of AWS.
+    /// The server's URL; empty = AWS.
     pub endpoint: String,
     /// Empty = us-east-1.
     pub region: String,
@@ -42,15 +44,16 @@ pub struct S3Access {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
-    /// Saves these folders as one backup. Without any, the content arrives as `Data`.
+    /// Saves these directories as one backup. If there are none, the content is received as `Data`.
     BackUp { replica: Replica, volumes: Vec<VolumeFolder> },
-    /// Writes volumes of a backup into folders that do not exist yet. Without any, the content leaves as `Data`.
+    /// Restores volumes of a backup into directories that do not exist yet. If there are none, the content is sent as
+    /// `Data`.
     Restore { backup: String, volumes: Vec<VolumeFolder> },
     /// Lists the backups of a service or, without a name, of all.
     List { service: Option<String>, slot: Option<u32> },
     /// Deletes backups of a service, copies that were never deleted, and data that nothing uses.
     Prune { service: String, keep: Keep },
-    /// Saves folders for copies of their volumes. `Restore` writes them, and `List` does not show them.
+    /// Saves directories in order to copy their volumes. `Restore` can restore them, but `List` does not show them.
     SaveCopy { node: String, volumes: Vec<VolumeFolder> },
     /// Deletes what `SaveCopy` has saved.
     DeleteCopy { backup: String },
@@ -67,7 +70,7 @@ pub struct Replica {
     pub node: String,
 }
 
-/// A volume and the folder of this machine that has its content.
+/// A volume and the local directory that holds its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeFolder {
     pub name: String,
@@ -77,9 +80,9 @@ pub struct VolumeFolder {
 /// How many backups of each replica are kept. If all numbers are 0, none is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Keep {
-    /// The newest ones.
+    /// Keep this many of the most recent backups.
     pub last: u32,
-    /// The newest one of each of so many days, and so on.
+    /// Keep the latest backup of each of this many days; likewise for the following fields.
     pub daily: u32,
     pub weekly: u32,
     pub monthly: u32,
@@ -101,7 +104,7 @@ pub enum FromProcess {
     Data(usize),
     /// All volumes have been read. The backup is saved after [`ToProcess::End`].
     Copied,
-    /// The last message: what was made or found, newest first.
+    /// The final message: the backups that were created or found, most recent first.
     Done(Vec<Backup>),
     /// The last message: why it failed.
     Failed(String),
@@ -122,7 +125,7 @@ pub struct Backup {
     /// Milliseconds since 1970-01-01T00:00:00Z.
     pub created_at: u64,
     pub replica: Replica,
-    /// Names of volumes; none if the output of a program was saved.
+    /// The names of the volumes; empty if the output of a command was saved.
     pub volumes: Vec<String>,
     pub size_bytes: u64,
     /// What it added to the repository.

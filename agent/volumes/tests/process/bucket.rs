@@ -1,4 +1,4 @@
-//! Repositories in a bucket.
+//! Tests of repositories in an S3 bucket.
 
 use std::fs;
 
