@@ -1,8 +1,9 @@
-//! What callers may do: roles of users, and the digests by which tokens and keys are known.
+//! Access control: user roles, and the digests that identify tokens and keys.
 //!
-//! Invariant: the cluster stores digests of tokens, never the tokens. A role contains everything that the lower ones may
-//! do.
-//! Deliberately not here: which role a command needs (`skein-master-state`), cryptography (`skein-security`).
+//! Invariant: the cluster stores only digests of tokens, never the tokens themselves. A role includes all permissions
+//! of the lower roles.
+//!
+//! See `skein-master-state` for the role that each command requires, and `skein-security` for cryptography.
 
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
@@ -29,7 +30,7 @@ pub enum Role {
 /// A setting of a service that gives its containers power over their node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Privilege {
-    /// Folders of the node in containers.
+    /// Mounting the node's directories into containers.
     BindMounts,
     /// Capabilities in addition to Docker's.
     Capabilities,
@@ -38,12 +39,12 @@ pub enum Privilege {
     Sysctls,
 }
 
-/// A person or a program.
+/// An account for a person or for automation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     pub name: String,
     pub role: Role,
-    /// Stacks that a deployer may change. A name that ends with `*` stands for all names with that beginning.
+    /// Stacks that a deployer may change. A name that ends with `*` matches all names with that prefix.
     #[serde(default)]
     pub stacks: BTreeSet<String>,
     /// Settings that a deployer may use.
@@ -94,13 +95,13 @@ impl User {
 /// The origin of a call, as far as the masters could prove it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Caller {
-    /// The cluster has no cluster key, so callers are not told apart and may do everything.
+    /// The cluster has no cluster key, so callers are not authenticated and may do everything.
     Anybody,
     /// Root on a master, through the master's own socket. May do everything.
     Root,
     User(Arc<User>),
     Node(NodeId),
-    /// No token and no key. Only public calls are answered.
+    /// The caller has neither a token nor a key. Only public calls are allowed.
     Unknown,
 }
 

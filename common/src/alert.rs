@@ -1,8 +1,9 @@
 //! Alerts: rules, routes, receivers, silences, and the state of each alert.
 //!
-//! Invariant: the masters can compile a configuration that has no violations. The proposer of a command chooses the
-//! times and texts of alerts, and they are stored unchanged.
-//! Deliberately not here: the expression language, and when a receiver is notified (`master/metrics`).
+//! Invariant: the masters can compile any configuration that has no violations. The timestamps and messages of alerts
+//! are chosen by the proposer of a command and stored unchanged.
+//!
+//! See `master/metrics` for the expression language, and for when a receiver is notified.
 
 mod check;
 
@@ -17,7 +18,7 @@ pub use self::check::{MAX_RECEIVERS, MAX_ROUTES, MAX_RULES, matcher, wrong_label
 /// Label names and values. They identify an alert.
 pub type LabelSet = BTreeMap<String, String>;
 
-/// The label that names the rule.
+/// The label that holds the name of the rule.
 pub const ALERT_NAME: &str = "alertname";
 /// The label with the severity of the alert.
 pub const SEVERITY: &str = "severity";
@@ -28,7 +29,7 @@ pub const NO_SEVERITY: &str = "none";
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertConfig {
-    /// Added to every alert, so that receivers can tell clusters apart.
+    /// Added to every alert, so that receivers can distinguish clusters.
     pub labels: LabelSet,
     /// Default rules that are switched off; `*` = all of them.
     pub disabled: Vec<String>,
@@ -86,7 +87,7 @@ impl Route {
 pub struct Receiver {
     pub name: String,
     pub kind: ReceiverKind,
-    /// Also notify when an alert has ended.
+    /// Also notify when an alert is resolved.
     pub send_resolved: bool,
     /// Timeout of one attempt; `None` = 10 s.
     #[serde(default)]
@@ -110,7 +111,7 @@ pub enum ReceiverKind {
         headers: BTreeMap<String, String>,
     },
     Email(EmailTarget),
-    /// A program that runs on the leader and gets the webhook payload as its input.
+    /// A command that runs on the leader and receives the webhook payload on standard input.
     Exec {
         command: Vec<String>,
     },
@@ -166,7 +167,7 @@ pub enum AlertPhase {
     /// The expression holds, but not for long enough yet.
     Pending,
     Firing,
-    /// The alert has ended. It is kept until all receivers have been notified.
+    /// The alert has stopped firing. It is kept until all receivers have been notified.
     Resolved,
 }
 
@@ -187,7 +188,8 @@ pub struct Alert {
     pub labels: LabelSet,
     pub annotations: LabelSet,
     pub phase: AlertPhase,
-    /// The value of the expression when the alert began to fire, or while pending, when the expression began to hold.
+    /// The value of the expression when the alert started firing or, while it is pending, when the expression became
+    /// true.
     pub value: String,
     /// The expression has held since then.
     pub since: Timestamp,
@@ -237,15 +239,16 @@ fn shown(f: &mut fmt::Formatter<'_>, labels: &LabelSet) -> fmt::Result {
     f.write_str("}")
 }
 
-/// What a receiver has been told about a group. A new leader therefore neither forgets a notification nor repeats it.
+/// The notifications that a receiver has been sent about a group, stored so that a new leader neither misses nor
+/// repeats one.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NotifiedState {
     /// Time of the last delivered notification; zero = none yet.
     pub at: Timestamp,
     /// Alerts that the receiver considers firing, or may consider firing.
     pub firing: Vec<LabelSet>,
-    /// Those of `firing` that the receiver may also consider resolved: the leader began to send a notification about
-    /// them, and its result is unknown.
+    /// The alerts in `firing` that the receiver may also consider resolved: the leader started to send a notification
+    /// about them, and the outcome is unknown.
     #[serde(default)]
     pub unsure: Vec<LabelSet>,
 }

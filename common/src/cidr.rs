@@ -1,6 +1,6 @@
-//! A range of addresses such as `10.0.0.0/8` or `fd00::/8`. A single address is a range of one.
+//! An IP address range such as `10.0.0.0/8` or `fd00::/8`. A single address is a range of size one.
 //!
-//! Invariant: the bits after the prefix are zero, so equal ranges are equal values.
+//! Invariant: the host bits are zero, so equal ranges are equal values.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
@@ -13,7 +13,7 @@ pub struct Cidr {
     prefix: u8,
 }
 
-/// Why a text is not a range of addresses.
+/// Why a string is not a valid address range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCidr {
     #[error("not a range of addresses such as 10.0.0.0/8")]

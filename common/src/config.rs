@@ -1,8 +1,9 @@
 //! Configs: files that services mount. The masters store them and send them to the nodes that need them.
 //!
-//! Invariant: the content of a config never changes. New content needs a new config. A spec refers to configs by name
-//! and also stores the id that the name had when the spec was accepted.
-//! Deliberately not here: the content of secrets (`skein-master-state`). Containers mount them in the same way.
+//! Invariant: a config is immutable, so new content requires a new config. A spec refers to a config by name, and also
+//! stores the id that the name resolved to when the spec was accepted.
+//!
+//! Secrets are mounted in the same way; see `skein-master-state` for their content.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

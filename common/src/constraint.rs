@@ -1,7 +1,7 @@
-//! Placement constraints in the syntax of Compose, such as `node.labels.zone == a`, with additional operators.
+//! Placement constraints in Compose syntax, such as `node.labels.zone == a`, with additional operators.
 //!
 //! Invariant: a `Constraint` is always well-formed, because it can only be created by parsing. Patterns, numbers,
-//! versions and networks are parsed once. As in Swarm, comparisons ignore letter case.
+//! versions and networks are parsed once. As in Swarm, comparisons are case-insensitive.
 
 mod architecture;
 mod parse;
@@ -16,9 +16,9 @@ pub use self::{
     version::{Version, VersionRange},
 };
 
-/// The label that names the pool of a node (`node.pool`).
+/// The label that holds the name of a node's pool (`node.pool`).
 pub const POOL_LABEL: &str = "io.skein.pool";
-/// The label that says whether a node is a manager in the sense of Swarm (`node.role`). Every value except [`MANAGER`]
+/// The label that determines whether a node is a manager in Swarm's sense (`node.role`). Every value except [`MANAGER`]
 /// means worker.
 pub const ROLE_LABEL: &str = "role";
 /// The leader sets this role on nodes that run a master. Users can set it on any node.
@@ -60,7 +60,7 @@ pub enum Test {
     Version(VersionRange),
 }
 
-/// A text, or a network when the key is an address.
+/// A string, or a network if the key is an address.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Operand {
     Text(String),
@@ -75,11 +75,11 @@ pub enum Comparison {
     GreaterOrEqual,
 }
 
-/// A compiled regular expression. Two patterns are equal when their texts are.
+/// A compiled regular expression. Two patterns are equal if their source strings are equal.
 #[derive(Debug, Clone)]
 pub struct Pattern(Arc<regex_lite::Regex>);
 
-/// A decimal number as the user wrote it. Two numbers are equal when their texts are.
+/// A decimal number as the user wrote it. Two numbers are equal if their strings are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Number(String);
 

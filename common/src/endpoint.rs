@@ -1,7 +1,9 @@
-//! Endpoints: where a node's balancer can send the requests of a service.
+//! Endpoints: where a node's balancer can send the requests for a service.
 //!
-//! Invariant: computed only from the replicated state, so every leader computes the same endpoints for a revision.
-//! Deliberately not here: the choice of an endpoint for a request (`balance` in `agent/core`).
+//! Invariant: endpoints are derived only from the replicated state, so every leader computes the same endpoints for a
+//! given revision.
+//!
+//! See `balance` in `agent/core` for how an endpoint is selected for a request.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 

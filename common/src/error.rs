@@ -1,6 +1,6 @@
 //! Validation errors of an input, field by field.
 //!
-//! Invariant: validation reports *all* violations at once, each with the path of its field in protobuf spelling
+//! Invariant: validation reports *all* violations in one pass, each with its protobuf field path
 //! (`spec.container.image`).
 
 use std::fmt;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct FieldViolation {
     /// Path of the field, dots between names, `[i]` for list items.
     pub field: String,
-    /// Why the value is refused, and which values are accepted.
+    /// Why the value is rejected, and which values are accepted.
     pub description: String,
 }
 

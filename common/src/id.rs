@@ -1,8 +1,9 @@
-//! Identifiers: 64 random bits, shown as 13 characters of Crockford base 32.
+//! Identifiers: 64 random bits, displayed as 13 characters of Crockford base 32.
 //!
-//! Invariant: the proposer of an object chooses its id once, and ids are never reused. The state machine refuses an id
-//! that exists. Zero is not a valid id, so `0` can mean "absent" on the wire.
-//! Deliberately not here: the source of randomness. Callers pass random bits to `from_random`.
+//! Invariant: the proposer of an object chooses its id once, and ids are never reused. The state machine rejects a
+//! duplicate id. Zero is not a valid id, so `0` can mean "absent" on the wire.
+//!
+//! Callers supply the random bits through `from_random`.
 
 use std::{fmt, num::NonZeroU64, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! Names of container images, and the secrets with logins for their registries.
+//! Container image names, and the secrets that hold registry credentials.
 
 /// Docker Hub, as images name it.
 pub const HUB: &str = "docker.io";

@@ -1,7 +1,7 @@
 //! An instance: one placement of one slot of a service on one node.
 //!
-//! Invariant: only masters write `desired`, and only agents write `observed`. `Observed::clock` only grows, so
-//! duplicated and reordered reports are harmless (the task model of SwarmKit).
+//! Invariant: only masters write `desired`, and only agents write `observed`. `Observed::clock` is monotonic, so
+//! duplicate and reordered reports are harmless (SwarmKit's task model).
 
 mod history;
 
@@ -31,7 +31,7 @@ pub enum Slot {
 pub enum Phase {
     /// No node has been chosen.
     Pending,
-    /// A node has been chosen. The agent has not started the attempt yet, or waits for the backoff to end.
+    /// A node has been chosen. The agent has not started the attempt yet, or is waiting for the backoff to expire.
     Assigned,
     Pulling,
     Creating,
@@ -44,9 +44,9 @@ pub enum Phase {
     Draining,
     /// The process has been asked to stop.
     Stopping,
-    /// Ended as requested. Terminal.
+    /// Stopped as requested. Terminal.
     Stopped,
-    /// Ended, and the restart policy allows no further attempt. Terminal.
+    /// Exited, and the restart policy does not allow another attempt. Terminal.
     Failed,
     /// Cannot start on this node, because a port or a name is taken or a mount is missing. Terminal.
     Rejected,
@@ -69,18 +69,18 @@ pub struct Readiness(pub u32);
 /// Restarts of one instance on its node, for its restart policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Restarts {
-    /// Since the instance began.
+    /// Since the instance was created.
     pub total: u32,
     /// Restarts in a row without a long run between them. This sets the backoff.
     pub streak: u32,
     /// Restarts within the policy's window, when it has one.
     pub in_window: u32,
-    /// The newest restarts in the window, oldest first; at most [`Restarts::KEPT`].
+    /// The most recent restarts in the window, oldest first; at most [`Restarts::KEPT`].
     pub recent: Vec<Timestamp>,
     /// End of the backoff before the current attempt, by the agent's clock.
     pub not_before: Timestamp,
-    /// Attempts that ended because the machine or the container engine was shut down, or because a user stopped the
-    /// container outside Skein. They are not in any of the counts above.
+    /// Attempts that were interrupted because the machine or the container engine was shut down, or because a user
+    /// stopped the container outside Skein. They are not included in any of the counts above.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub interrupted: u32,
 }
@@ -114,7 +114,7 @@ pub struct Observed {
     pub at: Timestamp,
     /// Docker's id of the attempt's container; empty when there is none.
     pub container_id: String,
-    /// Exit code of the attempt that ended last.
+    /// The exit code of the last attempt that exited.
     pub exit_code: Option<i64>,
     /// The reason, such as a pull error, an exit or a failed health check; empty when there is none.
     pub message: String,
@@ -125,8 +125,8 @@ pub struct Observed {
     /// attempt's container, or of the previous one until there is a new container.
     #[serde(default)]
     pub exposed: Vec<PortBinding>,
-    /// The message is a warning: the instance is well, but its node needs attention. For example, another program uses
-    /// its published port.
+    /// The message is a warning: the instance is healthy, but its node needs attention. For example, another process is
+    /// using its published port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub warns: bool,
 }
@@ -250,13 +250,13 @@ impl Readiness {
         self.0.is_multiple_of(2)
     }
 
-    /// The next count that says `serving`, or the same one when it already does.
+    /// Returns `self` if it already represents `serving`, and otherwise the next count.
     #[must_use]
     pub const fn with(self, serving: bool) -> Self {
         if self.is_serving() == serving { self } else { Self(self.0.saturating_add(1)) }
     }
 
-    /// Returns the lowest count that is not below `other` and says the same as `self`.
+    /// Returns the lowest count that is not below `other` and represents the same state as `self`.
     #[must_use]
     pub fn not_before(self, other: Self) -> Self {
         self.max(other).with(self.is_serving())
@@ -334,19 +334,19 @@ impl Instance {
         !self.ports.is_empty() || !self.observed.exposed.is_empty()
     }
 
-    /// Whether it holds its slot: it should run, has not ended, and was not given up with its node.
+    /// Whether it holds its slot: it should run, has not terminated, and was not written off with a lost node.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired == Desired::Run && !self.observed.progress.phase.is_terminal() && !self.lost
     }
 
-    /// Whether it ended although it should run.
+    /// Whether it terminated although it should be running.
     #[must_use]
     pub const fn has_failed(&self) -> bool {
         matches!(self.observed.progress.phase, Phase::Failed | Phase::Rejected)
     }
 
-    /// The node whose resources it uses. `None` when it is not placed, or is known to have ended.
+    /// The node whose resources it uses. `None` if it is not placed, or is known to have terminated.
     #[must_use]
     pub fn occupies(&self) -> Option<NodeId> {
         self.node.filter(|_| !self.observed.progress.phase.is_terminal())

@@ -1,8 +1,10 @@
-//! The domain types of Skein, which all other crates use.
+//! Skein's domain types, which all other crates use.
 //!
-//! Invariant: no I/O, no clock, no randomness. Input is parsed and checked when a value is constructed, so code that
+//! Invariant: no I/O, no clock, no randomness. Input is parsed and validated when a value is constructed, so code that
 //! receives a value can rely on it.
-//! Deliberately not here: wire types (`skein-proto`), decisions (`master/planner` and its siblings, `agent/core`).
+//!
+//! See `skein-proto` for the wire types. Decisions are made in `agent/core`, and in `master/planner` and its sibling
+//! crates.
 
 pub mod access;
 pub mod alert;

@@ -1,11 +1,12 @@
-//! The load that balancers measured. Every node reports it to the leader, which uses it for autoscaling and `skein
-//! balance`.
+//! The load measured by the balancers. Every node reports it to the leader, which uses it for autoscaling and
+//! `skein balance`.
 //!
-//! Invariant: a report holds the events of its interval (counts) and the state at its end (gauges). A port or an
-//! instance that is missing in a report had no load in that interval: its load is zero, not unknown. Only a node
-//! without a report is unknown. Sums over nodes are exact. So are quantiles of sums, up to the width of a bucket,
-//! because latencies are sent as counts of buckets.
-//! Deliberately not here: counting (`balance` in `agent/core`), storing (`load` in `master`).
+//! Invariant: a report contains the events of its interval (counts) and the state at the end of the interval (gauges).
+//! A port or instance that is missing from a report had zero load in that interval; the load is unknown only for a node
+//! that has not reported. Sums across nodes are exact. Because latencies are sent as histogram buckets, quantiles
+//! across nodes are also exact to within the width of a bucket.
+//!
+//! See `balance` in `agent/core` for how load is counted, and `load` in `master` for how it is stored.
 
 mod latencies;
 
@@ -20,7 +21,7 @@ pub struct LoadReport {
     pub at: Timestamp,
     /// Time since the previous report.
     pub interval: Duration,
-    /// Ordered by service and port. Ports without activity are left out.
+    /// Ordered by service and port. Ports without activity are omitted.
     pub ports: Vec<PortLoad>,
 }
 
@@ -32,7 +33,7 @@ pub struct PortLoad {
     pub protocol: Protocol,
     pub published: Option<u16>,
     pub front: FrontLoad,
-    /// Ordered by instance. Instances without activity are left out.
+    /// Ordered by instance. Instances without activity are omitted.
     pub instances: Vec<InstanceLoad>,
 }
 
@@ -91,7 +92,7 @@ pub struct Endings {
     pub unreachable: u64,
     /// No response before the timeout.
     pub late: u64,
-    /// The connection ended before the response.
+    /// The connection closed before the response arrived.
     pub broken: u64,
     /// The client disconnected before the response.
     pub abandoned: u64,
@@ -122,7 +123,7 @@ pub struct ServiceLoad {
     pub nodes: u32,
     /// Time that the counts cover: the mean over nodes.
     pub window: Duration,
-    /// Its gauges are sums of the newest reports.
+    /// Its gauges are the sums of the latest reports.
     pub front: FrontLoad,
     pub instances: BTreeMap<InstanceId, InstanceSum>,
 }
@@ -182,7 +183,7 @@ impl Endings {
         self.server_errors.saturating_add(unanswered)
     }
 
-    /// Number of attempts that ended.
+    /// The number of finished attempts.
     #[must_use]
     pub const fn all(&self) -> u64 {
         let answered = self.ok.saturating_add(self.client_errors);

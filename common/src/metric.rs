@@ -1,7 +1,8 @@
-//! Names of metrics: labels, selectors in the syntax of Prometheus, and metric types.
+//! Metric names, labels, types, and selectors in Prometheus syntax.
 //!
 //! Invariant: labels are sorted and unique. Every selector that parses can be evaluated.
-//! Deliberately not here: time series (`master/metrics`), the text format of `/metrics` (`exposition`).
+//!
+//! See `master/metrics` for time series, and `exposition` for the text format of `/metrics`.
 
 pub mod catalogue;
 pub mod exposition;

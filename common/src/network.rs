@@ -1,6 +1,6 @@
 //! A range of IPv4 addresses, such as `10.254.0.0/16`.
 //!
-//! Invariant: the base has no bits after the prefix, so equal ranges are equal values.
+//! Invariant: the host bits of the base address are zero, so equal ranges are equal values.
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 

@@ -25,7 +25,7 @@ pub struct NodeDescription {
     pub labels: BTreeMap<String, String>,
     /// Resources of the machine.
     pub capacity: Resources,
-    /// Resources kept free for other programs (`--reserve-cpu`, `--reserve-memory`).
+    /// Resources reserved for processes outside Skein (`--reserve-cpu`, `--reserve-memory`).
     pub reserved: Resources,
     pub platform: Platform,
     pub agent_version: String,
@@ -68,7 +68,7 @@ pub struct Platform {
 pub enum Availability {
     /// Takes new instances.
     Active,
-    /// Keeps its instances but gets no new ones (cordoned).
+    /// Keeps its instances but does not receive new ones (cordoned).
     Paused,
     /// Its instances are moved to other nodes.
     Drained,
@@ -79,10 +79,10 @@ pub enum Availability {
 pub enum Liveness {
     /// Its heartbeats arrive in time.
     Ready,
-    /// Its heartbeat is late, but the node is not given up: it gets no new instances and keeps its own. When too many
-    /// nodes are late at once, nodes stay in this state instead of becoming Down.
+    /// Its heartbeat is late, but the node is not yet marked as down: it keeps its instances and does not receive new
+    /// ones. If too many nodes are late at the same time, they stay in this state instead of becoming Down.
     Unknown,
-    /// The node is given up and its instances are replaced.
+    /// The node is considered lost, and its instances are replaced.
     Down,
 }
 
@@ -101,7 +101,7 @@ pub struct Node {
     pub liveness_at: Timestamp,
     /// The reason, such as `no heartbeat for 10 s`; empty when Ready.
     pub liveness_reason: String,
-    /// Grows with every start of the agent. Sessions of earlier starts are refused.
+    /// Increases with every start of the agent. Sessions from earlier starts are rejected.
     pub incarnation: u64,
     pub created_at: Timestamp,
     pub created_revision: Revision,
@@ -124,7 +124,7 @@ impl Node {
         self.description.capacity.saturating_sub(self.description.reserved)
     }
 
-    /// The agent's labels, overridden by those of the user.
+    /// The agent's labels, overridden by the user's labels.
     #[must_use]
     pub fn all_labels(&self) -> BTreeMap<String, String> {
         let mut all = self.description.labels.clone();

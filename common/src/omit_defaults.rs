@@ -1,9 +1,10 @@
-//! Leaves default values out of log entries, which would otherwise mostly consist of them.
+//! Omits default values from Raft log entries, where they would otherwise take up most of the space.
 //!
 //! Invariant: a field may use [`is_left_out`] only if version 0.1 reads it with `#[serde(default)]`, because masters of
 //! that version may read the entry during an upgrade. Other fields use [`is_left_out_since_0_2`].
-//! Deliberately not here: values that are compared by their bytes. They contain all fields, so that masters of all
-//! versions compute the same fingerprint for a repeated request.
+//!
+//! Values that are compared by their encoding keep all their fields, so that masters of all versions compute the same
+//! fingerprint for a retried request.
 
 use std::cell::Cell;
 
@@ -28,7 +29,7 @@ impl Drop for Before {
     }
 }
 
-/// Runs `encode`, which leaves out the default values that `reader` fills in by itself.
+/// Runs `encode`, omitting the default values that `reader` fills in automatically.
 #[must_use]
 pub fn without_defaults<T>(reader: OldestReader, encode: impl FnOnce() -> T) -> T {
     let _before = Before(READER.replace(Some(reader)));

@@ -1,8 +1,8 @@
-//! Placeholders in a spec that are filled in for each instance: `{{.Node.Hostname}}`.
+//! Placeholders in a spec that are expanded for each instance, such as `{{.Node.Hostname}}`.
 //!
-//! Invariant: any text can be filled in. Placeholders that Skein does not know stay unchanged, because other programs
-//! use templates too. There are no expressions and no functions. The only exception is Docker's syntax for label names
-//! with dots, `{{index .Service.Labels "com.example.tier"}}`.
+//! Invariant: expansion never fails. Unknown placeholders are left unchanged, because other tools also use templates.
+//! Expressions and functions are not supported, except for Docker's syntax for label names that contain dots: `{{index
+//! .Service.Labels "com.example.tier"}}`.
 
 use crate::{
     InstanceId, ServiceId,

@@ -1,8 +1,9 @@
-//! Placement policy of a service: priority, constraints, spread, affinity and generic resources (licences, GPUs and
-//! shares of them).
+//! The placement policy of a service: priority, constraints, spread, affinity and generic resources (licences, GPUs and
+//! fractions of them).
 //!
-//! Invariant: a policy accepted by the API passed [`PlacementPolicy::check`].
-//! Deliberately not here: how a node is chosen (`master/planner/src/scheduler`).
+//! Invariant: a policy accepted by the API has passed [`PlacementPolicy::check`].
+//!
+//! See `master/planner/src/scheduler` for how a node is chosen.
 
 mod check;
 mod device;
@@ -87,7 +88,7 @@ pub struct TopologySpread {
     pub min_domains: u32,
 }
 
-/// Places instances near those of another service, or away from them.
+/// Places instances near another service's instances, or away from them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Affinity {
     /// Name of the other service. The service's own name refers to its own instances.

@@ -1,13 +1,13 @@
 //! Node pools: nodes that a provider can add to the cluster and remove again.
 //!
-//! A pool consists of the user's specification (`PoolSpec`) and one record for each machine (`PoolNode`). The record
-//! exists from the decision to create the machine until the provider no longer has it. Records are replicated before
-//! the provider is called, so a new leader neither forgets a machine nor creates it twice.
+//! A pool consists of the user's spec (`PoolSpec`) and one record per machine (`PoolNode`). A record exists from the
+//! decision to create the machine until the provider no longer has it. Records are replicated before the provider is
+//! called, so a new leader neither leaks a machine nor creates it twice.
 //!
-//! Invariant: a spec accepted by the API passed [`PoolSpec::violations`]. The phase of a record changes only as
+//! Invariant: a spec accepted by the API has passed [`PoolSpec::violations`]. The phase of a record changes only as
 //! [`PoolPhase`] describes.
-//! Deliberately not here: when to grow or shrink (`master/planner/src/node_pools`), the calls to providers
-//! (`master/src/provider`).
+//!
+//! See `master/planner/src/node_pools` for scaling decisions, and `master/src/provider` for the calls to providers.
 
 mod check;
 
@@ -70,7 +70,7 @@ pub struct PoolPace {
     pub cooldown: Option<Duration>,
     /// A node is removed when it has not been needed for this long.
     pub quiet: Option<Duration>,
-    /// A node that has not joined the cluster within this time after its request is given up.
+    /// A node that has not joined the cluster within this time after it was requested is abandoned.
     pub provision_timeout: Option<Duration>,
     /// Timeout of one call to the provider.
     pub call_timeout: Option<Duration>,
@@ -85,13 +85,13 @@ pub struct PoolPace {
 pub enum ProviderSpec {
     /// People add and remove the nodes. The pool only reports when there are too few or too many.
     Static,
-    /// A program in the providers' folder of each master.
+    /// An executable in each master's providers directory.
     Exec(ExecProvider),
     /// A server of the Cluster Autoscaler's external gRPC protocol.
     ExternalGrpc(ExternalGrpcProvider),
 }
 
-/// The name of a program in that folder, and its arguments.
+/// The name of an executable in the providers directory, and its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ExecProvider {
     pub create: Vec<String>,
@@ -112,7 +112,7 @@ pub struct ExternalGrpcProvider {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeTemplate {
     pub capacity: Resources,
-    /// Resources kept free for other programs.
+    /// Resources reserved for processes outside Skein.
     #[serde(default)]
     pub reserved: Resources,
     #[serde(default)]
@@ -183,11 +183,11 @@ pub struct PoolNode {
 pub enum PoolPhase {
     /// Decided. The provider is being called.
     Asked,
-    /// The provider has created the machine. Its agent has not said Hello yet.
+    /// The provider has created the machine, but its agent has not sent a Hello yet.
     Arriving,
     /// A node of the cluster.
     Joined,
-    /// To be removed. It gets no new instances.
+    /// Marked for removal. It does not receive new instances.
     Cordoned,
     /// Its instances are being moved to other nodes.
     Draining,

@@ -1,9 +1,9 @@
-//! A rollout: the gradual replacement of instances after a change of their service's spec.
+//! A rollout: the gradual replacement of instances after their service's spec has changed.
 //!
 //! The state of the instances shows which ones have been replaced. Only *decisions* are stored (paused, promoted,
 //! rolled back), so that a new leader can continue.
 //!
-//! Invariant: a rollout belongs to exactly one generation. A new generation begins a new rollout.
+//! Invariant: a rollout belongs to exactly one generation. A new generation starts a new rollout.
 
 use std::fmt;
 

@@ -1,8 +1,9 @@
 //! Services: what the user wants to run, and the container of each instance.
 //!
-//! Invariant: a `ServiceSpec` accepted by the API passed [`ServiceSpec::violations`]. An equal spec needs no new
-//! generation.
-//! Deliberately not here: the observed state (`instance`), the Compose syntax (`cli`).
+//! Invariant: a `ServiceSpec` accepted by the API has passed [`ServiceSpec::violations`]. An unchanged spec does not
+//! create a new generation.
+//!
+//! See `instance` for the observed state, and `cli/compose` for the Compose syntax.
 
 mod autoscale;
 mod backup;
@@ -84,7 +85,7 @@ pub struct Generation(pub u64);
 pub struct ServiceSpec {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 63 characters.
     pub name: String,
-    /// Labels of the service. A change needs no restart.
+    /// The service's labels. Changing them does not restart instances.
     #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub labels: BTreeMap<String, String>,
     pub mode: Mode,
@@ -97,7 +98,7 @@ pub struct ServiceSpec {
     pub placement: PlacementPolicy,
     #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub ports: Vec<PortSpec>,
-    /// Changing it needs no restart.
+    /// Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub update: UpdatePolicy,
     /// The policy for rollbacks; `None` = like `update`, but a failed rollback pauses.
@@ -115,23 +116,24 @@ pub struct ServiceSpec {
     /// The first instances of a generation wait for these services.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub depends_on: Vec<Dependency>,
-    /// Changing it needs no restart.
+    /// Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub balance: BalancePolicy,
-    /// Routes on ports that several services share. Changing them needs no restart.
+    /// Routes on ports that several services share. Changing them does not restart instances.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub routes: Vec<Route>,
-    /// `None` = the number of replicas in `mode`. Changing it needs no restart.
+    /// `None` = use the number of replicas in `mode`. Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub autoscale: Option<Box<AutoscalePolicy>>,
-    /// Additional names within the stack. Several services can have the same one. Changing them needs no restart.
+    /// Additional names within the stack. Several services can share an alias. Changing them does not restart
+    /// instances.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub aliases: Vec<String>,
-    /// How often the usage of its containers is measured; `None` = the cluster's interval. Changing it needs no
-    /// restart.
+    /// How often the usage of its containers is sampled; `None` = the cluster's interval. Changing it does not restart
+    /// instances.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub monitoring_interval: Option<Duration>,
-    /// How its volumes are backed up; `None` = only by hand. Changing it needs no restart.
+    /// How its volumes are backed up; `None` = only on demand. Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Box<BackupPolicy>>,
 }
@@ -143,7 +145,7 @@ pub enum Mode {
     Replicated { replicas: u32 },
     /// One instance on every node that meets the constraints.
     Global,
-    /// This many slots. Each runs until it ends with exit code 0, at most `parallelism` at a time (0 = all).
+    /// This many slots. Each runs until it exits with code 0, at most `parallelism` at a time (0 = all).
     Job { completions: u32, parallelism: u32 },
     /// One run to completion on every node that meets the constraints.
     GlobalJob,
@@ -267,7 +269,7 @@ pub enum PullPolicy {
     /// Like Kubernetes: when the image is missing, and for each new instance when its tag is `latest` or missing.
     #[default]
     ByTag,
-    /// For each new instance. If the registry does not answer, the node's copy is used.
+    /// For each new instance. If the registry is unreachable, the node's copy is used.
     Always,
     /// Only when the image is missing.
     Missing,
@@ -305,7 +307,7 @@ pub struct Healthcheck {
 pub enum HealthTest {
     /// Switches off the image's HEALTHCHECK.
     Disabled,
-    /// Runs a program with arguments.
+    /// Runs an executable with arguments.
     Exec(Vec<String>),
     /// Runs a command line in the container's shell.
     Shell(String),

@@ -19,7 +19,7 @@ pub struct HostUsage {
     pub memory_total_bytes: u64,
     /// One-minute load average.
     pub load_one: f64,
-    /// Used bytes of the file system that holds the agent's data folder.
+    /// Used bytes of the file system that holds the agent's data directory.
     pub disk_bytes: u64,
     pub disk_total_bytes: u64,
     /// Bytes per second since the last sample, without loopback.

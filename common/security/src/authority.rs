@@ -1,8 +1,9 @@
-//! The cluster's certificate authority, given by its private key (PKCS #8).
+//! The cluster's certificate authority, defined by its private key (PKCS #8).
 //!
-//! Invariant: its certificate follows from its key, so each master makes it for itself, and all are equal except for
-//! their signatures.
-//! Deliberately not here: the certificates of masters and nodes (`issue_certificates.rs`).
+//! Invariant: the CA certificate is derived from the key, so each master generates it locally, and all copies are
+//! identical except for their signatures.
+//!
+//! See `issue_certificates.rs` for master and node certificates.
 
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -55,8 +56,7 @@ pub(crate) fn sign(key: &[u8], mut params: CertificateParams, subject: &[u8]) ->
     certificate.into()
 }
 
-/// The certificate with which an authority confirms the one that replaces it. Clients that know the cluster by the
-/// former key accept the new one by it.
+/// Cross-signs the new CA with the CA that it replaces, so that clients that pinned the old key accept the new one.
 pub(crate) fn sign_successor(former: &[u8], new: &[u8]) -> CertificateDer<'static> {
     let Some((params, _)) = described(new) else { unreachable!("{IMPOSSIBLE}") };
     sign(former, params, new)

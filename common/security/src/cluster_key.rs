@@ -1,10 +1,11 @@
-//! The cluster key: 32 random bytes, and the private key of the cluster's certificate authority. Masters hold it in one
-//! file, in plain text or locked.
+//! The cluster key: 32 random bytes, and the private key of the cluster's certificate authority. Masters store it in
+//! one file, either in plaintext or locked.
 //!
-//! Invariant: whoever has this file and a copy of a master's data has the cluster, with all secrets. Only the owner of the
-//! file can read it, and a locked one only opens with the unlock key. A key that replaces another one is signed by it, so
-//! that clients which know the former key accept the new one.
-//! Deliberately not here: how masters get it (`master`).
+//! Invariant: anyone who has this file and a copy of a master's data controls the cluster and can read all its secrets.
+//! Only the file's owner can read it, and a locked file can be opened only with the unlock key. When the key is
+//! rotated, the old key signs the new one, so that clients that trust the old key also accept the new one.
+//!
+//! See `master` for how masters obtain the key.
 
 use std::{
     fmt, fs, io,
@@ -103,15 +104,15 @@ impl ClusterKey {
     /// Reads a key from a file.
     ///
     /// # Errors
-    /// The file cannot be read, is no cluster key, is locked, or can be read by other users.
+    /// The file cannot be read, is not a valid cluster key, is locked, or is readable by other users.
     pub fn load(path: &Path) -> Result<Self, ClusterKeyError> {
         Self::load_with(path, None)
     }
 
-    /// Like [`ClusterKey::load`], and also opens a locked file.
+    /// Like [`ClusterKey::load`], but can also open a locked file.
     ///
     /// # Errors
-    /// As [`ClusterKey::load`]. The file also counts as locked if the unlock key is a wrong one.
+    /// As [`ClusterKey::load`]. The file also counts as locked if the unlock key is incorrect.
     pub fn load_with(path: &Path, unlock: Option<&TokenText>) -> Result<Self, ClusterKeyError> {
         let failed = |source| ClusterKeyError::Read { path: path.to_owned(), source };
         let text = fs::read_to_string(path).map_err(failed)?;
@@ -181,7 +182,7 @@ impl ClusterKey {
         &self.secret
     }
 
-    /// The secret of this key, then those of the keys that it replaced.
+    /// The secret of this key, followed by the secrets of the keys that it replaced.
     pub(crate) fn secrets(&self) -> impl Iterator<Item = &[u8; 32]> {
         std::iter::once(&self.secret).chain(self.former_secrets.iter().map(|(_, secret)| secret))
     }
@@ -214,7 +215,7 @@ impl ClusterKey {
         authority::self_signed(&self.authority).into()
     }
 
-    /// The certificate of the authority as a PEM file, for other programs.
+    /// The CA certificate in PEM format, for third-party clients.
     #[must_use]
     pub fn authority_pem(&self) -> String {
         authority::self_signed(&self.authority).pem()
@@ -235,7 +236,7 @@ impl ClusterKey {
 /// A cluster key that needs the unlock key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LockedKey {
-    /// Tells which cluster key it is.
+    /// Identifies the cluster key.
     pub pin: Digest,
     sealed: Vec<u8>,
 }

@@ -1,7 +1,9 @@
-//! Connections to masters, with or without TLS.
+//! Client connections to masters, with or without TLS.
 //!
-//! Invariant: the caller chooses the [`Trust`]. The other side can turn encryption off only where the caller allows it.
-//! Deliberately not here: which address (`master`, `agent`, `cli`), the server's side (`master`).
+//! Invariant: the caller chooses the [`Trust`]. The peer can downgrade the connection to plaintext only if the caller
+//! allows it.
+//!
+//! See `master` for the server side.
 
 use std::{
     fmt,
@@ -84,18 +86,18 @@ impl Trust {
         })
     }
 
-    /// Users and programs, who know the cluster by its pin.
+    /// For API clients, which verify the cluster by its pin.
     ///
     /// # Errors
-    /// The library refuses the settings.
+    /// rustls rejects the settings.
     pub fn cluster(pin: Digest) -> Result<Self, rustls::Error> {
         Self::pinned(pin, None)
     }
 
-    /// Agents, who also show the key of their node.
+    /// For agents, which also present their node's key.
     ///
     /// # Errors
-    /// The library refuses the key.
+    /// rustls rejects the key.
     pub fn node(pin: Digest, key: &[u8]) -> Result<Self, rustls::Error> {
         Self::pinned(pin, Some(key))
     }
@@ -133,10 +135,10 @@ impl Trust {
         }
     }
 
-    /// Connects now.
+    /// Connects immediately.
     ///
     /// # Errors
-    /// Nothing answers there, or it is not a master of the expected cluster.
+    /// The endpoint is unreachable, or is not a master of the expected cluster.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         match self {
             Self::Plain => endpoint.connect().await,

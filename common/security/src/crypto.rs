@@ -1,8 +1,9 @@
-//! Hashes, random numbers, derived keys and symmetric encryption.
+//! Hashes, random numbers, key derivation and symmetric encryption.
 //!
-//! Invariant: each message is encrypted with a key of its own, derived from a secret and 16 random bytes, so no nonce can
-//! repeat.
-//! Deliberately not here: which secret is used (`cluster_key.rs`, `sealing.rs`).
+//! Invariant: each message is encrypted with its own key, derived from a secret and 16 random bytes, so a nonce is
+//! never reused.
+//!
+//! See `cluster_key.rs` and `sealing.rs` for which secret is used.
 
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
@@ -64,7 +65,7 @@ pub(crate) fn encrypt(secret: &[u8; 32], name: &str, content: &[u8]) -> Vec<u8> 
     [&[FORMAT], salt.as_slice(), &sealed].concat()
 }
 
-/// Returns `None` if this was encrypted with another secret or for another name, or was damaged.
+/// Returns `None` if the data was encrypted with another secret or for another name, or is corrupt.
 pub(crate) fn decrypt(secret: &[u8; 32], name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
     let (format, rest) = sealed.split_first()?;
     let (salt, sealed) = rest.split_at_checked(SALT)?;

@@ -1,6 +1,6 @@
-//! Makes the certificates of masters and nodes.
+//! Issues the certificates of masters and nodes.
 //!
-//! Deliberately not here: who is trusted (`tls.rs`).
+//! See `tls.rs` for how they are verified.
 
 use std::time::{Duration, SystemTime};
 
@@ -22,9 +22,9 @@ use crate::{
 const BEFORE: Duration = Duration::from_hours(24 * 7);
 /// Masters make a new certificate every day, and at each start.
 const LIFE: Duration = Duration::from_hours(24 * 90);
-/// The names that Skein's own clients ask for, whatever address they connect to.
+/// The server name that Skein's own clients request, regardless of the address they connect to.
 pub const API_NAME: &str = "api.skein";
-/// Like [`API_NAME`], for agents: only then does a master ask for a certificate.
+/// Like [`API_NAME`], but for agents. A master requests a client certificate only for this name.
 pub const NODES_NAME: &str = "nodes.skein";
 
 /// The digest of the public key in a certificate, by which nodes and authorities are known.
@@ -37,12 +37,12 @@ pub fn key_digest(certificate: &CertificateDer<'_>) -> Option<Digest> {
 /// A certificate with its private key.
 #[derive(Debug)]
 pub struct Issued {
-    /// The certificate, then that of its authority, then those of former ones.
+    /// The leaf certificate, then its CA certificate, then the certificates of previous CAs.
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivatePkcs8KeyDer<'static>,
 }
 
-/// Makes a certificate for a master's API. `names` are host names and addresses; others are left out.
+/// Issues a certificate for a master's API. `names` are host names and IP addresses; anything else is ignored.
 #[must_use]
 pub fn for_api(cluster: &ClusterKey, names: &[String], now: SystemTime) -> Issued {
     let mut params = named("Skein API");
@@ -67,8 +67,8 @@ pub fn for_api(cluster: &ClusterKey, names: &[String], now: SystemTime) -> Issue
     Issued { chain: [vec![certificate], authorities].concat(), key: key.into() }
 }
 
-/// Returns the client's time, and the master's time when it made its certificate, if the client refuses the certificate
-/// because of its dates.
+/// If the client rejected the certificate because of its validity period, returns the client's time and the master's
+/// time when it issued the certificate.
 pub(crate) fn differing_clocks(error: &CertificateError) -> Option<(Timestamp, Timestamp)> {
     let at = |time: &UnixTime| Timestamp::default() + Duration::from_secs(time.as_secs());
     match error {
@@ -80,7 +80,8 @@ pub(crate) fn differing_clocks(error: &CertificateError) -> Option<(Timestamp, T
     }
 }
 
-/// Makes a certificate that nothing but its key distinguishes. Nodes present such certificates, and masters know the keys.
+/// Creates a self-signed certificate that is distinguished only by its key. Nodes present such certificates, and
+/// masters recognize the keys.
 #[must_use]
 pub fn for_key(key: &[u8]) -> Option<Issued> {
     let certificate = named("Skein").self_signed(&parse(key)?).ok()?;

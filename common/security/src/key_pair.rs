@@ -1,6 +1,6 @@
 //! Private keys of nodes, masters and the certificate authority.
 //!
-//! Invariant: all keys are P-256, which every client understands and which is ten times as fast as the libraries' default.
+//! Invariant: all keys are P-256, which every client supports and which is ten times as fast as the libraries' default.
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData as _};
 use rustls::pki_types::PrivatePkcs8KeyDer;

@@ -1,12 +1,13 @@
-//! Keys, certificates, tokens and encryption of a cluster, and connections that use them.
+//! A cluster's keys, certificates, tokens and encryption, and the connections that use them.
 //!
-//! A cluster has one *cluster key*, which only masters hold. Masters prove to each other that they hold it. Its authority
-//! signs the certificates with which masters answer agents, users and programs. Nodes are known by their public keys, and
-//! users by tokens; the replicated state lists both as digests.
+//! A cluster has one *cluster key*, which only masters hold. Masters authenticate each other by proving that they hold
+//! it. Its certificate authority signs the server certificates that masters present to agents and other clients. Nodes
+//! are identified by their public keys and users by tokens; the replicated state stores digests of both.
 //!
-//! Invariant: algorithms are named in one place ([`tls`]), because the defaults of the libraries cost ten times as much.
-//! Secrets never appear in `Debug` output.
-//! Deliberately not here: who may do what (`skein-master-state`), which connections exist (`master`, `agent`, `cli`).
+//! Invariant: algorithms are selected in one place ([`tls`]), because the libraries' defaults are ten times as
+//! expensive. Secrets never appear in `Debug` output.
+//!
+//! See `skein-master-state` for authorization.
 
 mod authority;
 pub mod cluster_key;

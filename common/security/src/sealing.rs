@@ -1,6 +1,6 @@
 //! Encrypts secrets for the replicated state.
 //!
-//! Invariant: the name of a secret is authenticated: one secret cannot take the place of another.
+//! Invariant: the name of a secret is authenticated, so one secret cannot be substituted for another.
 
 use skein_common::access::Digest;
 
@@ -15,14 +15,14 @@ pub fn seal(cluster: &ClusterKey, name: &str, content: &[u8]) -> Vec<u8> {
     encrypt(cluster.secret(), name, content)
 }
 
-/// Decrypts the content of the secret `name`, also if a former cluster key sealed it. `None` if it was sealed with another
-/// key or for another name, or was damaged.
+/// Decrypts the content of the secret `name`, even if it was sealed with a previous cluster key. Returns `None` if it
+/// was sealed with an unrelated key or for another name, or is corrupt.
 #[must_use]
 pub fn open(cluster: &ClusterKey, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
     cluster.secrets().find_map(|secret| decrypt(secret, name, sealed))
 }
 
-/// A hash of the content that only masters can compute. It tells whether two contents are equal, and cannot be used to
+/// A hash of the content that only masters can compute. It shows whether two contents are equal, and cannot be used to
 /// guess them.
 #[must_use]
 pub fn fingerprint(cluster: &ClusterKey, name: &str, content: &[u8]) -> Digest {

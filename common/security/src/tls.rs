@@ -1,9 +1,11 @@
-//! TLS settings of all connections: between masters, from agents to masters, and from users to masters.
+//! TLS settings for all connections: between masters, from agents to masters, and from users to masters.
 //!
-//! Invariant: only ring, with X25519 and P-256. Masters accept each other because both hold the authority's private key.
-//! Dates and names do not matter, so clocks cannot keep a cluster apart. Our own clients know the cluster by the pin of its
-//! authority, and ask for a fixed name instead of the address that they connect to, so addresses may change.
-//! Deliberately not here: whether a node's key is known (masters ask the replicated state for each session).
+//! Invariant: only ring is used, with X25519 and P-256. Masters accept each other because both hold the CA's private
+//! key. Validity dates and names are ignored, so clock skew cannot partition a cluster. Skein's own clients identify
+//! the cluster by its CA pin, and request a fixed server name instead of the address that they connect to, so addresses
+//! may change.
+//!
+//! Whether a node's key is known is not checked here: masters look it up in the replicated state for each session.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -45,23 +47,23 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// The settings of a master's API port.
 #[derive(Debug, Clone)]
 pub struct ApiServer {
-    /// For agents, which are asked for a certificate.
+    /// For agents. Requests a client certificate.
     pub nodes: Arc<ServerConfig>,
-    /// For everybody else: browsers would ask their user which certificate to send.
+    /// For all other clients. Does not request a certificate, because browsers would prompt the user to select one.
     pub users: Arc<ServerConfig>,
 }
 
 impl ApiServer {
-    /// Settings with a new certificate for these host names and addresses.
+    /// Creates settings with a new certificate for these host names and addresses.
     ///
     /// # Errors
-    /// The library refuses the certificate.
+    /// rustls rejects the certificate.
     pub fn new(cluster: &ClusterKey, names: &[String], now: SystemTime) -> Result<Self, Error> {
         Self::with_certificate(issue_certificates::for_api(cluster, names, now))
     }
 
     /// # Errors
-    /// The library refuses the certificate.
+    /// rustls rejects the certificate.
     pub fn with_certificate(Issued { chain, key }: Issued) -> Result<Self, Error> {
         let builder =
             || ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
@@ -76,14 +78,14 @@ impl ApiServer {
         Ok(Self { nodes: Arc::new(nodes), users: Arc::new(users) })
     }
 
-    /// The settings for a client that asks for this name.
+    /// Returns the settings for a client that requests this server name.
     #[must_use]
     pub fn for_name(&self, name: Option<&str>) -> Arc<ServerConfig> {
         if name == Some(NODES_NAME) { self.nodes.clone() } else { self.users.clone() }
     }
 }
 
-/// How a client connects: its settings, and the name that it asks for.
+/// How a client connects: its TLS settings, and the server name that it requests.
 #[derive(Debug, Clone)]
 pub struct TlsClient {
     pub config: Arc<ClientConfig>,
@@ -99,7 +101,7 @@ pub struct Masters {
 
 impl Masters {
     /// # Errors
-    /// The library refuses the key.
+    /// The TLS library rejects the key.
     pub fn new(cluster: &ClusterKey) -> Result<Self, Error> {
         let Issued { chain, key } = issue_certificates::for_key(cluster.authority().secret_pkcs8_der())
             .ok_or_else(|| Error::General("the masters' key is invalid".to_owned()))?;
@@ -122,7 +124,8 @@ impl Masters {
     }
 }
 
-/// The name by which a master asks for others with the same cluster key. While the key is replaced, masters hold two.
+/// The server name that a master requests from other masters with the same cluster key. During a key rotation, masters
+/// hold two keys.
 #[must_use]
 pub fn masters_name(pin: Digest) -> String {
     format!("{}.masters.skein", pin.short())
@@ -139,11 +142,11 @@ impl Successor {
     }
 }
 
-/// Settings of a client of the API that knows the cluster by its pin. `key`: the node's private key, for agents. `successor`
-/// gets the new pin if the cluster key was replaced.
+/// Creates the settings for an API client that verifies the cluster by its pin. `key` is the node's private key, for
+/// agents. `successor` receives the new pin if the cluster key was rotated.
 ///
 /// # Errors
-/// The library refuses the key.
+/// rustls rejects the key.
 pub fn api_client(pin: Digest, key: Option<&[u8]>, successor: Successor) -> Result<ClientConfig, Error> {
     let pinned = Arc::new(Pinned { pin, successor, provider: provider() });
     let builder = ClientConfig::builder_with_provider(provider())
@@ -162,7 +165,7 @@ pub fn api_client(pin: Digest, key: Option<&[u8]>, successor: Successor) -> Resu
     Ok(config)
 }
 
-/// The name that a client asks for.
+/// The server name that a client requests.
 #[must_use]
 pub fn server_name(is_node: bool) -> ServerName<'static> {
     let name = if is_node { NODES_NAME } else { API_NAME };

@@ -1,8 +1,8 @@
-//! Tokens as people and programs hold them: `skj_...` (a machine joins), `skl_...` (one login), `skt_...` (calls),
-//! `sku_...` (unlocks the cluster key of a master).
+//! The text format of tokens: `skj_...` (joins a node), `skl_...` (one-time login), `skt_...` (API calls) and `sku_...`
+//! (unlocks a master's cluster key).
 //!
-//! Invariant: the prefix and a checksum let scanners find leaked tokens, and typing errors are noticed before a master is
-//! asked. Tokens for a first contact also contain the pin of the cluster, so that the caller knows the right masters.
+//! Invariant: the prefix and a checksum let scanners find leaked tokens, and typos are detected before a master is
+//! contacted. Tokens used for first contact also contain the cluster's pin, so that the client can verify the masters.
 
 use std::{fmt, str::FromStr};
 
@@ -22,7 +22,7 @@ pub enum Purpose {
     Join,
     /// A user logs in, once.
     Login,
-    /// Calls of a user or program.
+    /// For API calls by a user or by automation.
     Api,
     /// Opens the locked key files of the masters.
     Unlock,

@@ -1,7 +1,7 @@
-//! The machine's clock.
+//! The system clock.
 //!
-//! Invariant: used for records that people read and machines compare. The clock can be set, so no decision depends on
-//! how far it moved.
+//! Invariant: it is used for timestamps that people read and machines compare. The clock can be adjusted, so no
+//! decision depends on elapsed wall-clock time.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

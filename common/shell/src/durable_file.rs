@@ -1,8 +1,8 @@
-//! Replaces small files atomically and durably, and checks their content when they are read.
+//! Replaces small files atomically and durably, and verifies their content when they are read.
 //!
-//! Invariant: a crash leaves the old file or the new one, whole. The new content is written to a file beside the old one
-//! and synced; then the file is renamed and the folder synced. A header with type, version and checksum reveals damage.
-//! Deliberately not here: what the content means (its callers).
+//! Invariant: a crash leaves either the complete old file or the complete new one. The new content is written to a
+//! temporary file in the same directory and synced; then the file is renamed and the directory is synced. A header with
+//! a type, version and checksum detects corruption.
 
 use std::{
     fs::{self, File},
@@ -44,10 +44,10 @@ impl FileFormat {
         bytes
     }
 
-    /// Checks the header and returns the content.
+    /// Verifies the header and returns the content.
     ///
     /// # Errors
-    /// The file has another type or version, or is damaged.
+    /// The file has a different type or version, or is corrupt.
     pub fn decode<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], InvalidFile> {
         let (Some(mark), Some(version), Some(expected), Some(content)) =
             (bytes.first_chunk::<8>(), word(bytes, 8), word(bytes, 12), bytes.get(HEADER..))

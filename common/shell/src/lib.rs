@@ -1,9 +1,9 @@
-//! What masters and agents need from their machine: settings, logs, the clock, open and durable files, `/metrics`,
-//! systemd.
+//! Operating system support shared by masters and agents: settings, logging, the clock, the open file limit, durable
+//! files, `/metrics` and systemd.
 //!
-//! Invariant: nothing here depends on masters or agents. Differences between them are arguments.
-//! Deliberately not here: domain types and pure code (`common`), the settings themselves (`config` in `master` and
-//! `agent`).
+//! Invariant: nothing here depends on the master or the agent. Differences between them are passed as arguments.
+//!
+//! See `config` in `master` and `agent` for the settings themselves, and `common` for domain types and pure code.
 
 pub mod clock;
 pub mod durable_file;

@@ -1,4 +1,4 @@
-//! Raises the limit on open files of a process. Each connection needs one.
+//! Raises the process's open file limit. Each connection needs a file descriptor.
 
 use std::{error::Error, io};
 
@@ -7,8 +7,8 @@ use rustix::{
     process::{Resource, Rlimit, getrlimit, setrlimit},
 };
 
-/// `main` calls this once. The soft limit is 1,024 almost everywhere, for programs that use `select`. The hard limit is
-/// what the machine allows.
+/// Called once by `main`. The soft limit is 1,024 on almost all systems, for compatibility with `select`. The hard
+/// limit is the most that the machine allows.
 pub fn raise_limit() {
     let limits = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limits.maximum, ..limits }) {
@@ -16,8 +16,8 @@ pub fn raise_limit() {
     }
 }
 
-/// Whether a connection failed because this machine has no file descriptor or port left. Such an error says nothing
-/// about the remote side.
+/// Whether a connection failed because this machine has run out of file descriptors or ports. Such an error implies
+/// nothing about the peer.
 #[must_use]
 pub fn are_exhausted(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::ADDRNOTAVAIL))

@@ -1,7 +1,9 @@
-//! Serves `/metrics` over HTTP for masters and agents. A function computes the text for each request.
+//! Serves `/metrics` over HTTP for masters and agents. A callback renders the page for each request.
 //!
-//! Invariant: read-only and bounded (few connections, small heads, no bodies). A slow reader delays nothing else.
-//! Deliberately not here: the metrics (`master/metrics`; `metrics` in `agent`), the text format (`metric` in `common`).
+//! Invariant: the server is read-only and bounded (few connections, small request heads, no bodies). A slow reader does
+//! not delay anything else.
+//!
+//! See `master/metrics` and `metrics` in `agent` for the metrics, and `metric` in `common` for the text format.
 
 use std::{convert::Infallible, error::Error, net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,9 +1,8 @@
-//! Messages to systemd, or to another service manager that started this process and speaks its protocol.
+//! Notifies systemd, or another service manager that started this process and speaks its protocol.
 //!
-//! A daemon reports that it has started, for units with `Type=notify`. `systemctl start` and `systemctl restart` return
-//! with this message, so an upgrade restarts one daemon after the other, and a daemon that refuses its settings fails
-//! the command. A daemon can also hand over sockets that are to stay open while it restarts.
-//! Deliberately not here: which sockets those are, and how the next run gets them.
+//! For units with `Type=notify`, a daemon reports when it is ready. `systemctl start` and `systemctl restart` wait for
+//! this message, so an upgrade restarts one daemon at a time, and the command fails if a daemon rejects its settings. A
+//! daemon can also hand over sockets that should stay open while it restarts.
 
 use std::{
     env,

@@ -1,6 +1,6 @@
 //! Validates an alerting configuration, field by field.
 //!
-//! Deliberately not here: the syntax of expressions (`master/metrics`).
+//! See `master/metrics` for the syntax check of expressions.
 
 use std::{collections::BTreeSet, time::Duration};
 

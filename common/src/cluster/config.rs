@@ -1,9 +1,10 @@
-//! Settings of the whole cluster. A setting that the user did not set follows the default, also when a later version
-//! changes the default.
+//! Cluster-wide settings. A setting that the user has not set follows the default, even if a later version changes that
+//! default.
 //!
-//! Invariant: a config accepted by the API passed [`ClusterConfig::violations`]. It contains only whole numbers,
-//! because it is replicated.
-//! Deliberately not here: the effect of the settings (`master/planner`).
+//! Invariant: a config accepted by the API has passed [`ClusterConfig::violations`]. Because it is replicated, it
+//! contains no floating-point numbers.
+//!
+//! See `master/planner` for the effect of the settings.
 
 use std::{fmt, net::Ipv4Addr, str::FromStr, time::Duration};
 
@@ -150,9 +151,10 @@ impl SchedulingConfig {
 }
 
 impl NetworkingConfig {
-    /// Near the end of the private range, because most sites use its beginning. Docker (from 172.17.0.0/16), Swarm
-    /// (from the start of 10.0.0.0/8) and Kubernetes (10.96.0.0/12) begin elsewhere. 100.64.0.0/10 is no alternative:
-    /// it belongs to carriers, and some VPNs drop its packets when they come from elsewhere.
+    /// Near the end of the private range, because most sites use its beginning. The defaults of Docker (from
+    /// 172.17.0.0/16), Swarm (from the start of 10.0.0.0/8) and Kubernetes (10.96.0.0/12) start elsewhere.
+    /// 100.64.0.0/10 is not an option: it is reserved for carriers, and some VPNs drop packets from that range if they
+    /// come from outside the VPN.
     pub const DEFAULT_SERVICE_ADDRESSES: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 254, 0, 0), 16);
     /// A longer prefix leaves too few addresses for services, and no site has a larger range free.
     const PREFIXES: std::ops::RangeInclusive<u8> = 8..=28;

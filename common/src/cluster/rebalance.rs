@@ -1,7 +1,7 @@
-//! A rebalancing in progress. It moves one instance after the other until no move is worth its cost.
+//! A rebalancing in progress. It moves one instance at a time until no move is worth its cost.
 //!
-//! The state of the instances shows which moves have been made, so decisions need no list of them. Only the goal and
-//! the cause are stored, so that a new leader can continue.
+//! The state of the instances shows which moves have been made, so decisions do not need a list of moves. Only the goal
+//! and the cause are stored, so that a new leader can continue.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +15,13 @@ pub struct RebalanceRun {
     /// The user or the event that started it.
     pub cause: String,
     pub started_at: Timestamp,
-    /// Number of moves begun so far.
+    /// The number of moves started so far.
     pub moves: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum RebalanceGoal {
-    /// Spread each service as its policy asks, and balance the load between nodes.
+    /// Spread each service according to its policy, and balance the load between nodes.
     #[default]
     Even,
     /// Empty nodes whose instances fit on others.

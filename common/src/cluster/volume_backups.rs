@@ -1,6 +1,6 @@
-//! Where backups of volumes are.
+//! The storage location of volume backups.
 //!
-//! Invariant: passwords are no settings. Settings name the secrets that hold them.
+//! Invariant: settings never contain passwords. They refer to the secrets that hold them.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,11 +10,11 @@ use crate::Violations;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeBackupConfig {
-    /// An absolute folder that all nodes share, or `s3://BUCKET/FOLDER`. `None` = no backups can be made.
+    /// The absolute path of a directory that all nodes share, or `s3://BUCKET/PREFIX`. `None` = backups are disabled.
     pub location: Option<String>,
     /// Name of the secret with the password that encrypts the backups.
     pub password_secret: Option<String>,
-    /// URL of the S3 server; `None` = that of AWS.
+    /// The URL of the S3 server; `None` = AWS.
     pub s3_endpoint: Option<String>,
     /// `None` = us-east-1.
     pub s3_region: Option<String>,

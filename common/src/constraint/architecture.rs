@@ -1,4 +1,4 @@
-//! Names of processor architectures. Docker images, Linux and distributions use different ones.
+//! Names of CPU architectures, which differ between Docker images, the Linux kernel and distributions.
 
 /// The name in Go, which images and nodes use, and the other names of the same architecture.
 const NAMES: [(&str, &[&str]); 7] = [

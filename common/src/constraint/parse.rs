@@ -1,4 +1,4 @@
-//! Parses a `Constraint`. Every error says what would be accepted.
+//! Parses a `Constraint`. Every error describes the valid input.
 
 use std::{net::IpAddr, str::FromStr, sync::Arc};
 

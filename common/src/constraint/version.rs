@@ -1,7 +1,7 @@
 //! Versions of kernels, engines and drivers: `5.10`, `v20.10.24`, `1.3.0-rc1`.
 //!
-//! Invariant: missing numbers count as zero, so `1.2` equals `1.2.0`. A pre-release comes before its release.
-//! Deliberately not here: semver's rules for build metadata (everything after `+` is ignored).
+//! Invariant: missing components count as zero, so `1.2` equals `1.2.0`. A pre-release sorts before its release. Build
+//! metadata (everything after `+`) is ignored.
 
 use std::{cmp::Ordering, fmt, str::FromStr};
 

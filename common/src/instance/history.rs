@@ -1,8 +1,9 @@
 //! The history of an instance, which `skein instance events` shows.
 //!
 //! Invariant: the history is bounded, and only `apply` writes it, so it survives a failover together with the instance.
-//! The steps on the way to running are merged into one entry, the latest.
-//! Deliberately not here: events of other objects (`event`).
+//! The steps that lead up to running are collapsed into one entry, the latest.
+//!
+//! See `event` for the events of other objects.
 
 use std::sync::Arc;
 

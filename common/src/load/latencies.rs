@@ -1,7 +1,7 @@
-//! Latency histogram with eight buckets per doubling, from 1 µs to two minutes.
+//! A latency histogram with eight buckets per power of two, from 1 µs to two minutes.
 //!
-//! Invariant: the bounds of a bucket never change, so counts of different nodes and times can be added. The error of a
-//! quantile is at most a sixteenth.
+//! Invariant: bucket boundaries are fixed, so counts from different nodes and intervals can be added. The relative
+//! error of a quantile is at most 1/16.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,7 @@ const LAST_DOUBLING: u32 = 26;
 /// Number of buckets.
 pub const BUCKETS: usize = ((LAST_DOUBLING - FINE_BITS + 2) as usize) << FINE_BITS;
 
-/// Counts by bucket. Empty buckets are left out.
+/// Counts by bucket. Empty buckets are omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Latencies(BTreeMap<u16, u64>);
 

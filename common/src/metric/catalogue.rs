@@ -1,9 +1,10 @@
 //! All metrics of masters and agents. The documentation is generated from these tables.
 //!
-//! Invariant: the tables and the served metrics match (tests in `master/metrics` and `agent` check this). Names are those
-//! of kube-state-metrics, `node_exporter` and cAdvisor where the meaning is the same, so that existing dashboards work.
-//! All other names begin with `skein_`.
-//! Deliberately not here: the values (`catalogue` in `master/metrics`, `metrics` in `agent`).
+//! Invariant: the tables match the metrics that are served (tests in `master/metrics` and `agent` check this). A metric
+//! that has an equivalent in kube-state-metrics, `node_exporter` or cAdvisor uses the same name, so that existing
+//! dashboards work. All other names start with `skein_`.
+//!
+//! See `catalogue` in `master/metrics` and `metrics` in `agent` for the values.
 
 use super::Kind::{self, Counter, Gauge, Histogram, Summary};
 

@@ -1,7 +1,6 @@
-//! Prometheus' text format, version 0.0.4: families of samples, each with help text and type.
+//! The Prometheus text exposition format, version 0.0.4: metric families, each with a help text and a type.
 //!
-//! Invariant: the output parses for any label values. Each family is written once, with its samples together.
-//! Deliberately not here: serving the text (`agent`, `master`).
+//! Invariant: the output is valid for any label values. Each family is written once, with its samples grouped together.
 
 use std::fmt::{self, Display, Write};
 

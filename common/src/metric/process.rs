@@ -1,6 +1,6 @@
-//! Resource usage of a process, from the text of `/proc/self/stat`.
+//! Parses the resource usage of a process from `/proc/self/stat`.
 //!
-//! Invariant: a text in another format gives `None`, never an error.
+//! Invariant: input in an unexpected format yields `None`, never an error.
 
 /// The unit of process times in Linux.
 pub const TICKS_PER_SECOND: f64 = 100.0;
@@ -12,7 +12,7 @@ const USER_TIME: usize = 11;
 const SYSTEM_TIME: usize = 12;
 const RESIDENT: usize = 21;
 
-/// Resource usage since the process began.
+/// Resource usage since the process started.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct ProcessUsage {
     pub cpu_seconds: f64,

@@ -1,4 +1,4 @@
-//! Selects time series in the syntax of Prometheus: `name{label="value", other=~"a|b"}`.
+//! Time series selectors in Prometheus syntax: `name{label="value", other=~"a|b"}`.
 //!
 //! Invariant: a missing label equals the empty string. A pattern must match the whole value.
 
@@ -40,7 +40,7 @@ pub enum MatchOp {
     NotMatches,
 }
 
-/// Why a text is not a selector.
+/// Why a string is not a valid selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("column {column}: {reason}")]
 pub struct ParseSelectorError {

@@ -1,6 +1,6 @@
-//! Generic resources. They have a name, are counted in devices, and each device can be divided into thousandths.
+//! Generic resources. Each has a name and consists of devices, and each device can be divided into thousandths.
 //!
-//! Invariant: a share is on a single device. The devices of a resource are numbered from 0 in the order of the node's
+//! Invariant: a share never spans devices. The devices of a resource are numbered from 0, in the order of the node's
 //! description.
 
 use std::fmt;

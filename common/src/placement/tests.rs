@@ -1,4 +1,4 @@
-//! Tests which policies are refused, and which changes need no restart.
+//! Tests which policies are rejected, and which changes do not require a restart.
 
 use super::*;
 use crate::Violations;

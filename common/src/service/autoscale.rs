@@ -1,8 +1,9 @@
-//! Autoscaling policies: bounds, targets and rates for the number of instances of a service.
+//! Autoscaling policies: bounds, targets and scaling rates for the number of instances of a service.
 //!
-//! Invariant: plain values with whole numbers only, because specs are compared. Defaults follow Kubernetes. A change
-//! needs no restart of any instance.
-//! Deliberately not here: the decision (`master/autoscaler`).
+//! Invariant: plain data without floating-point numbers, because specs are compared for equality. Defaults follow
+//! Kubernetes. Changing the policy does not restart any instance.
+//!
+//! See `master/autoscaler` for scaling decisions.
 
 mod check;
 mod source;
@@ -23,7 +24,8 @@ pub const DEFAULT_TOLERANCE_PERMILLE: u16 = 100;
 pub const DEFAULT_DOWN_WINDOW: Duration = Duration::from_secs(300);
 /// Within this period, 100 % or 4 instances may be added, and all may be removed (Kubernetes' defaults).
 pub const DEFAULT_RATE_PERIOD: Duration = Duration::from_secs(15);
-/// A burst begins when the short window asks for this many instances, in percent of the ready ones (Knative's default).
+/// A burst starts when the desired count over the short window reaches this percentage of the ready instances
+/// (Knative's default).
 pub const DEFAULT_BURST_PERCENT: u32 = 200;
 /// The service does not shrink for this long after the last sign of a burst (Knative's stable window).
 pub const DEFAULT_BURST_WINDOW: Duration = Duration::from_secs(60);
@@ -40,7 +42,7 @@ pub const DEFAULT_QUANTILE_PERMILLE: u16 = 550;
 /// Bounds, targets and rules for the number of instances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutoscalePolicy {
-    /// 0 = the service can be scaled to zero while it gets no requests.
+    /// 0 = the service can be scaled to zero while it receives no requests.
     pub min: u32,
     pub max: u32,
     pub mode: AutoscaleMode,
@@ -188,7 +190,7 @@ pub struct BurstPolicy {
     pub window: Duration,
 }
 
-/// A minimum of `min` instances for a limited time, beginning at each time of the cron line.
+/// A minimum of `min` instances for a limited time, starting at each time that matches the cron expression.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledFloor {
     /// `0 8 * * mon-fri`.
@@ -297,7 +299,7 @@ impl Default for ForecastPolicy {
 }
 
 impl ScheduledFloor {
-    /// Whether the minimum applies at this time. A cron line that this version does not understand never applies.
+    /// Whether the minimum applies at this time. A cron expression that this version cannot parse never applies.
     #[must_use]
     pub fn holds(&self, now: Timestamp) -> bool {
         let calendar = Calendar::of(&self.schedule()).ok();

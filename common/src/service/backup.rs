@@ -1,8 +1,9 @@
-//! How the volumes of a service are backed up: when, which ones, how their content stays consistent meanwhile, and how
-//! many backups are kept.
+//! The backup policy for a service's volumes: the schedule, which volumes are included, how they are kept consistent
+//! during a backup, and retention.
 //!
-//! Invariant: pure. Without a cron line, backups are made only when a user asks for them.
-//! Deliberately not here: which replicas are due (`master/planner`), and where the backups are (`ClusterConfig`).
+//! Invariant: pure. Without a cron expression, backups are taken only on demand.
+//!
+//! See `master/planner` for which replicas are due, and `ClusterConfig` for where backups are stored.
 
 use std::time::Duration;
 
@@ -29,11 +30,11 @@ pub struct BackupPolicy {
     pub volumes: Vec<String>,
     pub keep: BackupKeep,
     pub method: BackupMethod,
-    /// Lets a replica go on with its last backup when its node is lost; `None` = it waits for its node.
+    /// Lets a replica resume from its last backup when its node is lost; `None` = it waits for its node.
     pub on_node_loss: Option<NodeLossRestore>,
 }
 
-/// When a replica goes on with its last backup on another node.
+/// The conditions under which a replica resumes from its last backup on another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeLossRestore {
@@ -43,7 +44,8 @@ pub struct NodeLossRestore {
     pub max_age: Option<Duration>,
 }
 
-/// The newest backups that are kept, and the newest of each of the last days, weeks and months.
+/// Retention: how many recent backups are kept, and for how many days, weeks and months the latest backup of each is
+/// kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupKeep {
     pub last: u32,
@@ -58,9 +60,9 @@ pub enum BackupMethod {
     /// Volumes are copied while the container uses them.
     #[default]
     Copy,
-    /// The output of one program in the container is the backup, and another one reads it.
+    /// The output of the `dump` command in the container is the backup, and the `load` command restores it.
     Dump { dump: Vec<String>, load: Vec<String> },
-    /// This program runs in the container during the copy.
+    /// This command runs in the container during the copy.
     Hold(Vec<String>),
     /// The processes of the container are frozen during the copy.
     Pause,
@@ -87,7 +89,7 @@ impl BackupPolicy {
         (!self.cron.is_empty()).then(|| Calendar::of(&schedule))
     }
 
-    /// When the next backup is due: at once if there is none yet, and `None` if there is no schedule.
+    /// Returns when the next backup is due: immediately if there is no backup yet, and `None` if there is no schedule.
     #[must_use]
     pub fn due(&self, last: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
         let calendar = self.calendar()?.ok()?;
@@ -102,7 +104,7 @@ impl BackupPolicy {
         calendar.after(calendar.after(last)?)
     }
 
-    /// Whether a replica may go on with a backup of this time when its node was lost at `lost`.
+    /// Whether a replica whose node was lost at `lost` may resume from a backup taken at `backup`.
     #[must_use]
     pub fn replaces_data_of(&self, lost: Timestamp, backup: Timestamp) -> bool {
         self.on_node_loss.is_some_and(|rule| match rule.max_age {
@@ -111,7 +113,8 @@ impl BackupPolicy {
         })
     }
 
-    /// Checks the cron line and the time zone. As for the schedule of a job, this runs only when a spec enters the cluster.
+    /// Validates the cron expression and the time zone. As with job schedules, this runs only when a spec is submitted
+    /// to the cluster.
     pub fn check_times(&self, found: &mut Violations) {
         match self.calendar() {
             Some(Err(error @ NoCalendar::Zone { .. })) => {

@@ -1,7 +1,8 @@
-//! Load balancing policy of a service.
+//! The load balancing policy of a service.
 //!
-//! Invariant: plain values. A change needs no restart of any instance.
-//! Deliberately not here: the choice of an instance for a request, which every node makes (`balance` in `agent/core`).
+//! Invariant: plain data. Changing the policy does not restart any instance.
+//!
+//! See `balance` in `agent/core` for how each node selects an instance for a request.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time for requests in flight to finish when an instance should stop.
 pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time between two checks of one instance by one node (HAProxy's default, like those of `fall` and `rise`).
+/// The time between two checks of one instance by one node. Like the defaults of `fall` and `rise`, it follows HAProxy.
 pub const DEFAULT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub const DEFAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 pub const DEFAULT_CHECK_FALL: u32 = 3;
@@ -59,7 +60,7 @@ pub struct BalancePolicy {
     pub mode: BalanceMode,
     pub algorithm: Algorithm,
     pub ejection: Ejection,
-    /// Zero = a new instance gets its full share at once.
+    /// Zero = a new instance gets its full share immediately.
     pub slow_start: Duration,
     pub limits: BalanceLimits,
     /// Maximum number of retries, at most [`MAX_RETRIES`]. All retries together are limited to 20 % of the requests.
@@ -69,8 +70,8 @@ pub struct BalancePolicy {
     pub upstream: Upstream,
     /// Each connection to an instance begins with the client's address (PROXY protocol, version 2). Only in mode tcp.
     pub send_proxy: bool,
-    /// Clients in these ranges are proxies. They must begin each connection with the address of their client (PROXY
-    /// protocol, version 2), otherwise it is closed. At most [`MAX_TRUSTED`].
+    /// Clients in these ranges are proxies. They must start each connection with their client's address (PROXY
+    /// protocol, version 2), or the connection is closed. At most [`MAX_TRUSTED`].
     pub proxy_from: Vec<Cidr>,
     /// Trusted HTTP proxies. `X-Forwarded-Proto` and `X-Forwarded-Host` are forwarded only from these ranges. At most
     /// [`MAX_TRUSTED`].
@@ -174,8 +175,8 @@ pub enum HashBy {
     Path,
 }
 
-/// Outlier ejection: an instance that keeps failing gets no requests for a while. At most half of the instances can be
-/// ejected at a time.
+/// Outlier ejection: an instance that keeps failing temporarily receives no requests. At most half of the instances can
+/// be ejected at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ejection {
@@ -191,9 +192,9 @@ pub struct Ejection {
 pub struct BalanceLimits {
     /// Requests in flight (in mode tcp: connections) to one instance.
     pub in_flight: u32,
-    /// Requests that wait for an instance. Further ones are rejected at once.
+    /// Requests that are waiting for an instance. Further requests are rejected immediately.
     pub pending: u32,
-    /// Client connections to the service's own ports. Further ones are closed at once.
+    /// Client connections to the service's own ports. Further connections are closed immediately.
     pub connections: u32,
     /// Size of a request body, in mode http and for routes; `None` = unlimited.
     pub body_bytes: Option<u64>,

@@ -23,7 +23,7 @@ pub struct Dependency {
 /// The condition for starting the first instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum DependencyCondition {
-    /// One of its instances is running, or has ended successfully.
+    /// One of its instances is running, or has exited successfully.
     #[default]
     Started,
     /// All its instances are Ready.

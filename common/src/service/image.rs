@@ -1,4 +1,4 @@
-//! Checks image references in the syntax of Docker and registries: `registry:5000/team/app:1.2@sha256:…`.
+//! Validates image references in the syntax of Docker and registries: `registry:5000/team/app:1.2@sha256:…`.
 
 /// Maximum length of a name in registries.
 const MAX_NAME: usize = 255;

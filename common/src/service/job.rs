@@ -42,7 +42,7 @@ impl Default for JobPolicy {
 pub struct JobRun {
     pub generation: Generation,
     pub phase: JobPhase,
-    /// Why the run failed, or which nodes a global job left out; otherwise empty.
+    /// Why the run failed, or which nodes a global job skipped; otherwise empty.
     pub reason: String,
     pub started_at: Timestamp,
     pub finished_at: Option<Timestamp>,
@@ -57,7 +57,7 @@ pub struct JobRun {
 /// Progress of a job's schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleState {
-    /// Due times up to this one are ignored. It is the time at which the schedule began, was changed or was resumed.
+    /// Due times up to this one are ignored. It is the time at which the schedule was created, changed or resumed.
     pub since: Timestamp,
     /// The last due time that was handled: run, skipped or missed. Only grows.
     pub last: Option<Timestamp>,
@@ -66,7 +66,7 @@ pub struct ScheduleState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum JobPhase {
     Running,
-    /// Every slot has ended with exit code 0.
+    /// Every slot has exited with code 0.
     Completed,
     Failed,
 }

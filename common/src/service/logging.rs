@@ -1,7 +1,8 @@
-//! Where the output of a container is logged.
+//! The logging configuration of a container.
 //!
-//! Invariant: a container with default options cannot fill the disk of its node.
-//! Deliberately not here: a list of log drivers, because engines can have plugins.
+//! Invariant: a container with default options cannot fill its node's disk.
+//!
+//! There is no fixed list of log drivers, because engines can have plugins.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Mounts: paths in a container whose data is outside it.
+//! Mounts: paths in a container whose data is stored outside the container.
 //!
-//! Deliberately not here: the location of a volume, which only the node knows.
+//! Only the node knows where a volume is stored.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ pub struct MountOptions {
     pub propagation: String,
     /// Volume: do not copy the image's files at the path into a new volume.
     pub no_copy: bool,
-    /// Volume: mount only this folder of it.
+    /// For a volume: mount only this subdirectory.
     pub subpath: String,
     /// Volume: the driver that creates a missing volume; empty = the engine's local driver.
     pub driver: String,
@@ -55,8 +55,8 @@ pub struct MountOptions {
 
 impl Mount {
     /// Whether the data stays on the node where it was written. This is true for named volumes of the engine's local
-    /// driver, unless they are mounted from somewhere else. A volume that stands for a folder of the node (`o: bind`)
-    /// is as local as that folder.
+    /// driver, unless they are mounted from somewhere else. A volume backed by a directory of the node (`o: bind`) is
+    /// as local as that directory.
     #[must_use]
     pub fn is_local_volume(&self) -> bool {
         self.kind == MountKind::Volume

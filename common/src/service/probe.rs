@@ -1,7 +1,8 @@
-//! Skein's own health probes of a container: startup, readiness and liveness.
+//! Skein's own container health probes: startup, readiness and liveness.
 //!
-//! Invariant: durations and counts are the effective ones. Defaults were filled in when the spec was read.
-//! Deliberately not here: Docker's HEALTHCHECK (`service`), the timing of probes (`agent/core`).
+//! Invariant: durations and counts are the effective values, because defaults are filled in when the spec is read.
+//!
+//! See `service` for Docker's HEALTHCHECK, and `agent/core` for when probes run.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,15 +31,16 @@ const MAX_TEXT: usize = 4_096;
 /// The probes of a running container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Probes {
-    /// Must pass once before the other probes begin. If it fails for good, the attempt ends.
+    /// Must pass once before the other probes start. If it reaches its failure threshold, the attempt fails.
     pub startup: Option<Box<Probe>>,
     /// The instance is Ready only while this probe passes. A failure does not restart the container.
     pub readiness: Option<Box<Probe>>,
-    /// If it fails for good, the attempt ends: the container is stopped gracefully and restarted by the restart policy.
+    /// If it reaches its failure threshold, the attempt fails: the container is stopped gracefully and restarted
+    /// according to the restart policy.
     pub liveness: Option<Box<Probe>>,
 }
 
-/// A test that is repeated regularly.
+/// A periodic check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
     pub test: ProbeTest,
@@ -62,9 +64,9 @@ pub enum ProbeTest {
     Http { port: u16, path: String, headers: BTreeMap<String, String> },
     /// Passes when a connection can be opened.
     Tcp { port: u16 },
-    /// Passes when `grpc.health.v1.Health/Check` answers SERVING. An empty service means the whole server.
+    /// Passes if `grpc.health.v1.Health/Check` returns SERVING. An empty service means the whole server.
     Grpc { port: u16, service: String },
-    /// Passes when a program in the container ends with exit code 0.
+    /// Passes if a command in the container exits with code 0.
     Exec(Vec<String>),
 }
 

@@ -1,7 +1,8 @@
-//! Routes: they assign requests on a port that services share to one service, by host and path.
+//! Routes, which assign the requests on a shared port to services by host and path.
 //!
-//! Invariant: plain values that mean the same on every node. The most specific host wins, then the longest path.
-//! Deliberately not here: matching requests (`routes` in `agent/core`).
+//! Invariant: plain data that has the same meaning on every node. The most specific host wins, then the longest path.
+//!
+//! See `routes` in `agent/core` for request matching.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 

@@ -1,16 +1,17 @@
-//! Schedules of jobs: a cron line in a time zone, and how missed and overlapping runs are handled.
+//! Job schedules: a cron expression in a time zone, and how missed and overlapping runs are handled.
 //!
-//! The line has five fields (minute, hour, day of month, month, day of week), or six with seconds in front. Names,
-//! lists, ranges, steps, `L`, `W`, `#`, and macros such as `@daily` are supported. If both day fields are restricted,
-//! one match is enough, as in Vixie cron.
+//! The expression has five fields (minute, hour, day of month, month, day of week), or six with a leading seconds
+//! field. Names, lists, ranges, steps, `L`, `W`, `#`, and macros such as `@daily` are supported. If both day fields are
+//! restricted, either one may match, as in Vixie cron.
 //!
-//! When daylight saving time begins or ends, a line with fixed times runs once. A time that is skipped runs at the
-//! first moment after the gap. A time that occurs twice runs at its first occurrence. A line with `*` or a step in its
-//! minutes or hours follows the local clock.
+//! Across a daylight saving time change, an expression with fixed times runs once. A skipped time runs immediately
+//! after the gap, and a repeated time runs at its first occurrence. An expression with `*` or a step in its minute or
+//! hour field follows the local clock.
 //!
-//! Invariant: pure. The time zones are compiled in, so a line gives the same times on every machine with the same
-//! version. Only the leader evaluates it, and the result is part of the command.
-//! Deliberately not here: the decision to begin a run (`master/planner`).
+//! Invariant: pure. The time zone database is compiled in, so an expression yields the same times on every machine that
+//! runs the same version. Only the leader evaluates it, and the result is part of the command.
+//!
+//! See `master/planner` for the decision to start a run.
 
 mod cron;
 
@@ -49,7 +50,7 @@ pub struct Schedule {
     /// runs are skipped.
     #[serde(default)]
     pub starting_deadline: Option<Duration>,
-    /// No run begins. Times that pass meanwhile are not made up for.
+    /// No new runs are started. Runs that are missed while suspended are not made up later.
     #[serde(default)]
     pub suspend: bool,
     /// Number of completed runs that are kept, with their logs.
@@ -110,8 +111,8 @@ impl Schedule {
         (&self.cron, &self.time_zone, self.suspend) == (&other.cron, &other.time_zone, other.suspend)
     }
 
-    /// Checks everything except the meaning of the cron line. The result is the same in every version, so this check
-    /// may run while a command is applied.
+    /// Validates everything except the meaning of the cron expression. The result is the same in every version, so this
+    /// check may run while a command is applied.
     pub(super) fn check_form(&self, found: &mut Violations) {
         for (name, kept) in [("keep_completed", self.keep_completed), ("keep_failed", self.keep_failed)] {
             if kept > MAX_KEPT {
@@ -126,15 +127,15 @@ impl Schedule {
         }
     }
 
-    /// Checks the cron line and the time zone. This runs only when a spec enters the cluster. The accepted syntax and
-    /// the known zones differ between versions, so the result of a command must not depend on them.
+    /// Validates the cron expression and the time zone. This runs only when a spec is submitted to the cluster. The
+    /// accepted syntax and the known zones differ between versions, so the result of a command must not depend on them.
     pub fn check_times(&self, found: &mut Violations) {
         if let Err(error) = Calendar::of(self) {
             found.add(error.field(), error.to_string());
         }
     }
 
-    /// The name of the run for this time. Seconds are left out when they are zero.
+    /// The name of the run for this time. Seconds are omitted if they are zero.
     #[must_use]
     pub fn run_name(service: &str, at: Timestamp) -> String {
         // 2026-11-23T21:15:00.000Z

@@ -1,6 +1,6 @@
-//! Update policies: how instances are replaced after a change of the spec, and how many may be missing meanwhile.
+//! Update policies: how instances are replaced after a spec change, and how many may be unavailable during the rollout.
 //!
-//! Invariant: plain values. `master/planner` decides how they affect a rollout.
+//! Invariant: plain data. `master/planner` decides how a policy affects a rollout.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub const DEFAULT_PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 /// Number of earlier specs that are kept for rollbacks.
 pub const KEPT_GENERATIONS: usize = 10;
 
-/// How a rollout proceeds. The defaults are those of Swarm, plus a progress deadline.
+/// How a rollout proceeds. The defaults are Swarm's, plus a progress deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdatePolicy {
     /// Instances replaced at a time; 0 = all at once.
@@ -21,8 +21,8 @@ pub struct UpdatePolicy {
     pub order: UpdateOrder,
     /// Time from an instance becoming Ready to the replacement of the next one. It is at least `monitor`.
     pub delay: Duration,
-    /// An instance that fails within this time after becoming Ready counts as failed. The next batch begins, and the
-    /// rollout completes, only when the last batch has been Ready for this long.
+    /// An instance that fails within this time after becoming Ready counts as failed. The next batch starts, and the
+    /// rollout completes, only when the previous batch has been Ready for this long.
     pub monitor: Duration,
     /// Tolerated share of failed instances, in thousandths of the service's instances.
     pub max_failure_permille: u16,

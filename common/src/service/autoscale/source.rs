@@ -1,7 +1,6 @@
-//! Sources of external metrics.
+//! Sources of external metrics, which the masters query.
 //!
-//! Invariant: plain values. A source must return a single number that is not negative.
-//! Deliberately not here: the queries (the masters).
+//! Invariant: plain data. A source must return a single non-negative number.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +18,7 @@ pub enum MetricSource {
 const MAX_TEXT: usize = 4096;
 
 impl MetricSource {
-    /// The field that is wrong, and why.
+    /// Returns the invalid field and the reason.
     #[must_use]
     pub fn wrong(&self) -> Option<(&'static str, String)> {
         let (Self::Prometheus { url: text, query: more }

@@ -33,7 +33,7 @@ pub enum NoCalendar {
 }
 
 impl NoCalendar {
-    /// The field of the spec that is wrong.
+    /// The invalid field of the spec.
     #[must_use]
     pub const fn field(&self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! Each test changes one value of a valid spec and checks which field the violation names.
+//! Each test changes one value of a valid spec and checks which field the violation refers to.
 
 use std::time::Duration;
 
