@@ -1,7 +1,7 @@
-//! Reads the file of `skein alert apply` (rules, routes, receivers, inhibitions), and prints a configuration as such a
-//! file.
+//! Reads the file for `skein alert apply` (rules, routes, receivers, inhibitions), and prints a configuration in the
+//! same format.
 //!
-//! Invariant: one run reports all errors of a file, with line and column. A file that `print` wrote is read as the same
+//! Invariant: one run reports all errors in a file, with line and column. The output of `print` parses back to the same
 //! configuration.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -93,10 +93,10 @@ pub struct AlertFile {
 }
 
 impl AlertFile {
-    /// Reads a file, and reports all of its errors at once.
+    /// Reads a file, and reports all of its errors in one pass.
     ///
     /// # Errors
-    /// All errors of the file, with line and column.
+    /// All errors in the file, with line and column.
     pub fn read(name: &str, text: &str) -> Result<Self, Vec<Diagnostic>> {
         let mut report = Report::new(vec![name.to_owned()]);
         let file = read(name, text, &mut report);

@@ -1,4 +1,4 @@
-//! Parses durations, sizes and numbers of CPUs as Compose spells them.
+//! Parses durations, sizes and CPU counts in Compose syntax.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
-//! Reads `x-skein.backup`: how the volumes of a service are backed up.
+//! Reads `x-skein.backup`, the backup policy for a service's volumes.
 //!
-//! Invariant: volumes are named as in the file, and a wrong cron line is reported at its place.
+//! Invariant: volumes are referred to by their names in the file, and an invalid cron expression is reported with its
+//! position.
 
 use skein_common::{
     Violations,

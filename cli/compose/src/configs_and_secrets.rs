@@ -1,10 +1,11 @@
-//! Reads the top-level `configs` and `secrets`, and those that a service mounts.
+//! Reads the top-level `configs` and `secrets`, and the ones that a service mounts.
 //!
 //! Invariant: the name of a stack's config contains a hash of its content: `<stack>_<name>-<hash>`. An edit therefore
-//! creates a new config and a rollout of the services that mount it, where `docker stack deploy` reports an error. The
-//! name of a secret is `<stack>_<name>`, because the cluster keeps its versions, and a hash would let others guess the
-//! content. An object with its own `name:` keeps exactly that name. No message contains the content of a secret.
-//! Deliberately not here: creating and removing configs and secrets (`command/apply/files`).
+//! creates a new config and rolls out the services that mount it, whereas `docker stack deploy` reports an error. A
+//! secret is named `<stack>_<name>`, because the cluster versions secrets, and a hash would let others guess the
+//! content. An object with an explicit `name:` keeps exactly that name. Messages never contain the content of a secret.
+//!
+//! See `command/apply/files` in `cli` for how configs and secrets are created and removed.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Reads and checks `depends_on`. The masters enforce the order at run time.
+//! Reads and validates `depends_on`. The masters enforce the order at run time.
 //!
-//! Invariant: an order always exists, because a dependency cycle is broken with a warning. Services that do not depend
-//! on each other keep the order of the files.
+//! Invariant: a valid order always exists, because a dependency cycle is broken with a warning. Services that do not
+//! depend on each other keep their order in the files.
 
 use std::{
     cmp::Reverse,

@@ -1,7 +1,7 @@
-//! Errors and warnings about Compose files, each with its place.
+//! Errors and warnings about Compose files, each with its source position.
 //!
-//! Invariant: if a file is valid YAML, reading never stops at the first error. All findings are collected in one
-//! [`Report`], sorted by place.
+//! Invariant: if a file is valid YAML, reading never stops at the first error. All diagnostics are collected in one
+//! [`Report`], sorted by position.
 
 use std::{collections::HashMap, fmt};
 
@@ -12,7 +12,7 @@ const MAX_SUGGESTIONS: usize = 20;
 /// Maximum number of further lines that a warning lists.
 const MAX_LINES: usize = 10;
 
-/// A position in a text; lines and columns start at 1.
+/// A position in a file. Lines and columns start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
     /// Index of the file among those that are read together.

@@ -1,6 +1,6 @@
-//! Parses all files, replaces their variables, and merges them into one tree.
+//! Parses all files, interpolates their variables, and merges them into one tree.
 //!
-//! Invariant: variables are replaced in each file before the files are merged and before values get a type.
+//! Invariant: variables are interpolated in each file before the files are merged and before values are typed.
 
 use std::collections::BTreeSet;
 

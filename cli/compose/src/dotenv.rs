@@ -1,7 +1,7 @@
-//! Parses files of variables: `.env` as Compose does, and `env_file` as `docker stack deploy` does.
+//! Parses environment files: `.env` as Compose does, and `env_file` as `docker stack deploy` does.
 //!
-//! The two formats differ. `.env` supports quotes, escapes, comments after values and `${...}`. In an `env_file` of a
-//! stack every line is taken literally, including quotes.
+//! The two formats differ. `.env` supports quotes, escapes, inline comments and `${...}`. In a stack's `env_file`,
+//! every line is taken literally, including quotes.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Decodes text files as editors, shells and spreadsheets save them.
+//! Decodes text files in the encodings that editors, shells and spreadsheets produce.
 //!
-//! Invariant: an encoding is recognised or refused, never guessed. UTF-8 and UTF-16 cannot be mistaken for each other.
-//! Encodings with one byte per character can, so a file in one of them is refused with the line that shows it.
+//! Invariant: an encoding is either recognised or rejected, never guessed. UTF-8 and UTF-16 cannot be mistaken for each
+//! other. Single-byte encodings can, so such a file is rejected, and the error points to the offending line.
 
 /// Reports where a file stops being text, and what encoding it seems to have.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -18,9 +18,9 @@ use super::{
     yaml::Value,
 };
 
-/// Access to everything outside the Compose file: its folder, the variables, and other files.
+/// Access to everything outside the Compose file: its directory, the variables, and other files.
 pub struct Files<'a> {
-    /// Absolute base folder of relative paths.
+    /// The absolute directory that relative paths are resolved against.
     pub folder: &'a Path,
     pub variables: &'a Variables,
     pub read: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,

@@ -1,7 +1,7 @@
-//! A value of the file with its path, and the types that a Compose key can require of it.
+//! A value in the file with its key path, and conversions to the types that Compose keys require.
 //!
-//! Invariant: a method that fails has reported the reason and returns `None`, and nothing is reported twice. An empty
-//! value (`ports:`) counts as absent.
+//! Invariant: a method that fails reports the reason and returns `None`, and nothing is reported twice. An empty value
+//! (`ports:`) counts as absent.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -121,7 +121,7 @@ impl<'a> Field<'a> {
         Some(printed)
     }
 
-    /// Returns a list of texts.
+    /// Returns a list of strings.
     pub fn texts(&self, report: &mut Report) -> Option<Vec<String>> {
         let items = self.items(report)?;
         let texts: Vec<Option<String>> = items.iter().map(|item| item.text(report)).collect();

@@ -1,8 +1,8 @@
-//! Warns about service labels that other tools read from the Swarm API, which Skein does not have, names the
-//! equivalent setting of Skein, and translates labels into it.
+//! Handles service labels that other tools read through the Swarm API, which Skein does not provide. It warns about
+//! them, points to the equivalent Skein setting, and translates them to that setting.
 //!
-//! Invariant: a service that already has the equivalent setting gets no warning. Container labels are not checked,
-//! because tools that read them from the container engine of a node still find them.
+//! Invariant: there is no warning for a service that already has the equivalent setting. Container labels are not
+//! checked, because tools that read them from a node's container engine still find them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ enum Meaning {
 pub struct Translation {
     /// Keys of `x-skein`.
     pub extension: Map<String, Json>,
-    /// What the labels do not tell, and the user has to add.
+    /// What cannot be derived from the labels and must be added by the user.
     pub notes: Vec<String>,
 }
 
@@ -79,7 +79,8 @@ fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     })
 }
 
-/// Takes the labels that Skein has keys for out of `labels`. Labels that do not tell enough stay, with a note.
+/// Removes the labels that have equivalent Skein keys from `labels`. Labels that lack the necessary information are
+/// kept, with a note.
 pub fn translate(labels: &mut Labels) -> Translation {
     let mut done = Translation::default();
     for tool in &TOOLS {

@@ -14,9 +14,9 @@ pub struct Source {
 pub struct Input<'a> {
     /// At least one file; later files override earlier ones.
     pub files: &'a [Source],
-    /// Absolute folder of the first file. Relative paths start here, and `.env` is read from here.
+    /// The absolute directory of the first file. Relative paths are resolved against it, and `.env` is read from it.
     pub folder: &'a Path,
-    /// Name of the stack from the command line; otherwise `name:` or the folder determines it.
+    /// The stack name from the command line. Without it, the name comes from `name:` or the directory.
     pub stack: Option<&'a str>,
     /// Environment variables of the process.
     pub environment: &'a BTreeMap<String, String>,

@@ -1,10 +1,10 @@
 //! Lists every known key of a Compose file and how Skein treats it.
 //!
-//! Invariant: a known key is read, ignored with a warning, or refused with a reason. Any other key is an error that
-//! names the most similar known key. A key is refused if the container could not work without it, or would be less
+//! Invariant: a known key is read, ignored with a warning, or rejected with a reason. Any other key is an error that
+//! suggests the most similar known key. A key is rejected if the container could not work without it, or would be less
 //! protected than its author intended. A key is ignored if the container works without it, or if `docker stack deploy`
-//! ignores it too. Keys without effect (`privileged: false`, an empty list) cause no message. If there is an
-//! alternative, the reason ends with it.
+//! also ignores it. Keys that have no effect (`privileged: false`, an empty list) do not produce a message. If there is
+//! an alternative, it is given at the end of the reason.
 
 use std::net::IpAddr;
 

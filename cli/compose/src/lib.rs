@@ -1,8 +1,9 @@
 //! Reads Compose files the way `docker stack deploy` does.
 //!
-//! Invariant: the code is pure. It takes text, variables and a function that reads further files, and returns specs or
-//! findings. Every finding names file, line, column and key, and one run reports all errors of a file.
-//! Deliberately not here: `include` and `extends`, which `docker stack deploy` does not read either.
+//! Invariant: the code is pure. It takes text, variables and a callback that reads other files, and returns specs or
+//! diagnostics. Every diagnostic includes the file, line, column and key, and one run reports all errors in a file.
+//!
+//! As in `docker stack deploy`, `include` and `extends` are not supported.
 
 pub mod alerts;
 pub mod amount;
@@ -58,7 +59,7 @@ pub use roles::Roles;
 pub use stack::{Stack, read};
 pub use stack_service::{Condition, Dependency, StackService};
 
-/// Service label that names the stack of a service.
+/// The service label that holds the name of the service's stack.
 pub use skein_common::service::STACK_LABEL;
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
-//! Finds invisible characters and characters that look like others. The YAML parser fails because of them without
-//! naming them.
+//! Finds invisible and confusable characters. They make the YAML parser fail, but its error does not mention them.
 //!
-//! Invariant: this runs only after an error, because each of these characters is valid inside a text.
+//! Invariant: this runs only after an error, because each of these characters is valid inside a string.
 
 use super::diagnostic::Position;
 

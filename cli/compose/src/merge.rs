@@ -1,10 +1,11 @@
 //! Merges several Compose files; later files override earlier ones.
 //!
-//! Invariant: the code is pure and works on trees whose variables are already replaced. Every node keeps its original
-//! position. Maps are merged key by key, and most lists are concatenated. An item with the same identity as an earlier
-//! one (the mount path, the config, the published port) replaces it. `!override` replaces a whole value, and `!reset`
-//! removes it.
-//! Deliberately not here: the meaning of values. Invalid ones are reported when they are read.
+//! Invariant: the code is pure and works on trees whose variables are already interpolated. Every node keeps its
+//! original position. Maps are merged key by key, and most lists are concatenated. An item with the same identity as an
+//! earlier one (the mount path, the config, the published port) replaces it. `!override` replaces a whole value, and
+//! `!reset` removes it.
+//!
+//! Values are not validated here. Invalid ones are reported when they are read.
 
 use std::collections::{HashMap, HashSet};
 

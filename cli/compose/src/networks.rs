@@ -1,8 +1,8 @@
 //! Reads `networks`. Skein has one flat network, in which every service is reachable by name. Separate networks are
-//! accepted with a warning, and network aliases are valid for all services.
+//! accepted with a warning, and network aliases are visible to all services.
 //!
-//! Invariant: a service in the network `none` is refused, because other services could reach it in Skein. A service in
-//! the network `host` is accepted with a warning, because only its published ports are open on the node.
+//! Invariant: a service on the `none` network is rejected, because other services could still reach it in Skein. A
+//! service on the `host` network is accepted with a warning, because only its published ports are open on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! Reads a file of pools, `pools: {NAME: …}`, like a Compose file, so that errors are reported with their place.
+//! Reads a pool file, `pools: {NAME: …}`, in the same way as a Compose file, so that errors include their position.
 //!
-//! Invariant: a missing key gets the default of the API.
+//! Invariant: a missing key gets the API's default.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Reads `ports`: `[published:]target[/protocol]` with ranges, or the long form.
 //!
-//! Invariant: a bind address always causes a warning. A port with 127.0.0.1 is open to everyone, as with `docker stack
-//! deploy`, and the author may not expect that.
+//! Invariant: a bind address always causes a warning. As with `docker stack deploy`, a port that specifies 127.0.0.1 is
+//! still open to everyone, which the author may not expect.
 
 use std::{collections::HashSet, net::IpAddr, ops::RangeInclusive};
 

@@ -1,8 +1,8 @@
-//! Prints a stack as Skein understood it, for `skein stack config`.
+//! Prints a stack as Skein parsed it, for `skein stack config`.
 //!
-//! Invariant: the printed file is read as the same stack, by Skein and by `docker stack deploy`. Every value therefore
-//! has the type that its key requires, however it was written: `replicas` is a number, and an environment variable is
-//! text. A dollar sign is doubled, because it would otherwise start a variable.
+//! Invariant: both Skein and `docker stack deploy` parse the output back to the same stack. Every value therefore has
+//! the type that its key requires, regardless of how it was written: `replicas` is a number, and an environment
+//! variable is a string. Dollar signs are doubled, because they would otherwise start a variable.
 
 use std::collections::BTreeMap;
 

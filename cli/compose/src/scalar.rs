@@ -1,7 +1,7 @@
-//! Interprets an unquoted scalar as yaml.v3 does, the YAML library of Docker's CLI.
+//! Interprets an unquoted scalar in the same way as yaml.v3, the YAML library of the Docker CLI.
 //!
 //! Invariant: a value that Docker would print differently from how it is written (`0440` becomes 288, `1.10` becomes
-//! 1.1) can be recognised, so that the caller can warn instead of changing it silently.
+//! 1.1) can be detected, so that the caller can warn instead of changing it silently.
 
 use super::yaml::Scalar;
 
@@ -53,7 +53,7 @@ impl Scalar {
         value.filter(|value| *value <= 0o7777)
     }
 
-    /// Returns the text that Docker makes of the value where a text is expected.
+    /// Returns the string that Docker converts the value to where a string is expected.
     pub fn as_docker_prints(&self) -> String {
         match self.meaning() {
             Meaning::Null | Meaning::Text => self.text.clone(),

@@ -1,6 +1,6 @@
 //! Reads `x-skein.schedule`, the schedule of a job.
 //!
-//! Invariant: an invalid cron line or time zone is reported at its place in the file.
+//! Invariant: an invalid cron expression or time zone is reported with its position in the file.
 
 use skein_common::{
     Violations,
@@ -9,7 +9,7 @@ use skein_common::{
 
 use super::{diagnostic::Report, field::Field, keys, origin::Origins, yaml::Value};
 
-/// A cron line, or a map with one.
+/// Reads a cron expression, or a map that contains one.
 pub fn read(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<Schedule> {
     let schedule = if matches!(field.node.value, Value::Map(_)) {
         whole(field, origins, report)?

@@ -1,4 +1,4 @@
-//! A service as the reader returns it: its spec, and what the files say beyond the spec.
+//! A parsed service: its spec, and the information in the files that is not part of the spec.
 
 use skein_common::service::ServiceSpec;
 

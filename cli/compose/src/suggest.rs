@@ -1,6 +1,7 @@
-//! Finds the name that the user probably meant when a word is misspelled.
+//! Suggests the name that the user probably meant when a word is misspelled.
 //!
-//! Invariant: the code is pure. It prefers no suggestion to a wrong one, so a word without a similar name has none.
+//! Invariant: the code is pure. A wrong suggestion is worse than none, so nothing is suggested unless a name is
+//! similar.
 
 /// Returns the word that `typed` is probably a misspelling of, or the first of several that are equally close.
 pub fn closest_word<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {

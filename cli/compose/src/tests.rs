@@ -1,4 +1,4 @@
-//! Tests of whole Compose files. The tests of each part are beside its code.
+//! Tests of whole Compose files. Each module's unit tests are next to its code.
 
 mod accepted;
 mod arbitrary;

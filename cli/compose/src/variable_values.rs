@@ -1,8 +1,9 @@
-//! Looks up the value of `${NAME}` in the environment of the process, then in the `.env` beside the first file.
+//! Looks up the value of `${NAME}` in the process environment, then in the `.env` file in the first Compose file's
+//! directory.
 //!
-//! Invariant: the variables that came from `.env` are recorded. `docker stack deploy` does not read that file, so the
-//! result may differ there. For the same reason an error in `.env` is never fatal for a stack that does not need the
-//! file.
+//! Invariant: the variables that came from `.env` are recorded, because `docker stack deploy` does not read that file
+//! and may produce a different result. For the same reason, an error in `.env` is never fatal for a stack that does not
+//! need the file.
 
 use std::{
     cell::{Cell, RefCell},

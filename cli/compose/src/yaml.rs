@@ -1,8 +1,9 @@
-//! Parses YAML text into a tree in which every node has its position.
+//! Parses YAML into a tree in which every node has its source position.
 //!
-//! Invariant: duplicate keys are refused, and anchors and merge keys (`<<`) are resolved. Text size, number of values
-//! and depth of the tree are limited whatever the file contains, which prevents "billion laughs" attacks.
-//! Deliberately not here: the types of scalars (`scalar`). Keys are always text.
+//! Invariant: duplicate keys are rejected, and anchors and merge keys (`<<`) are resolved. The text size, the number of
+//! values and the tree depth are bounded for any input, which prevents "billion laughs" attacks.
+//!
+//! Keys are always strings. See `scalar` for how other scalars are typed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -26,7 +27,7 @@ const MAX_DEPTH: usize = 64;
 pub struct Node {
     pub at: Position,
     pub value: Value,
-    /// How the value is merged with the same key of an earlier file, if a tag says so.
+    /// How the value is merged with the same key of an earlier file, if a tag specifies this.
     pub tag: Option<MergeTag>,
 }
 

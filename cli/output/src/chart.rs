@@ -1,6 +1,6 @@
-//! Draws small text charts: bars with a line over several rows, or a curve in one row.
+//! Draws small text charts: a multi-row bar chart with a line, or a single-row sparkline.
 //!
-//! Invariant: a chart has at most [`WIDTH`] columns and [`HEIGHT`] rows. Without data it is an empty text.
+//! Invariant: a chart has at most [`WIDTH`] columns and [`HEIGHT`] rows. Without data it is an empty string.
 
 use std::fmt::Write as _;
 
@@ -60,8 +60,9 @@ fn at_top(line: f64, most: f64, row: u8) -> bool {
     line > 0.0 && ((line / most * f64::from(HEIGHT)) - f64::from(row) - 1.0).abs() < 1e-9
 }
 
-/// Draws values in at most `width` characters, newest last. If several values share a character, it shows their
-/// maximum. The scale goes from zero, or the minimum if that is negative, to `top`, or the maximum. Gaps stay empty.
+/// Draws a sparkline of at most `width` characters, with the most recent value last. If several values share a
+/// character, it shows their maximum. The scale runs from zero (or the minimum, if that is negative) to `top` (or the
+/// maximum). Gaps stay empty.
 pub fn curve(values: &[f64], width: usize, top: Option<f64>) -> String {
     let finite = || values.iter().copied().filter(|value| value.is_finite());
     let (bottom, most) = (finite().fold(0.0, f64::min), top.unwrap_or_else(|| finite().fold(0.0, f64::max)));

@@ -1,4 +1,4 @@
-//! Table rows for events, and single lines while following them.
+//! Table rows for events, and the one-line format used when following them.
 
 use serde_json::Value;
 use skein_common::Timestamp;

@@ -97,7 +97,7 @@ fn endpoints(instance: &Instance) -> String {
     endpoints.collect::<Vec<_>>().join(",")
 }
 
-/// Returns all messages about the instance, those of the masters first.
+/// Returns all messages about the instance, starting with the masters' messages.
 pub fn message(instance: &Instance) -> String {
     let observed = instance.observed.as_ref().map(|observed| observed.message.as_str()).unwrap_or_default();
     let lost = if instance.lost { "its node is down" } else { "" };

@@ -1,7 +1,7 @@
-//! Converts any message of the API to protobuf JSON.
+//! Converts any API message to protobuf JSON.
 //!
-//! Invariant: the conversion uses the descriptors that server reflection serves, so the result equals what reflection
-//! clients show: camelCase names, enums by name, 64-bit numbers as text, and no default values.
+//! Invariant: the conversion uses the descriptors that server reflection serves, so the result matches what reflection
+//! clients show: camelCase names, enums by name, 64-bit numbers as strings, and no default values.
 
 use std::sync::OnceLock;
 

@@ -1,4 +1,4 @@
-//! Shows the results of a query of metrics, and the list of metrics.
+//! Formats the results of a metrics query, and the list of metrics.
 
 use serde_json::Value;
 use skein_common::Timestamp;

@@ -1,4 +1,4 @@
-//! Table rows for what differs between a restored state and the running containers.
+//! Table rows for the differences between a restored state and the running containers.
 
 use serde_json::Value;
 use skein_common::Timestamp;

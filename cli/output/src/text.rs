@@ -1,4 +1,4 @@
-//! Formats ages, amounts and lists for people, and makes foreign text safe to print.
+//! Formats ages, amounts and lists in human-readable form, and makes untrusted strings safe to print.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

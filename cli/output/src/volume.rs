@@ -88,7 +88,7 @@ pub fn short_id(backup: &VolumeBackup) -> &str {
     backup.id.get(..SHORT_ID).unwrap_or(&backup.id)
 }
 
-/// Returns the name of the replica that was backed up. Those of a global service are named after their nodes.
+/// Returns the name of the replica that was backed up. Replicas of a global service are named after their nodes.
 pub fn replica(backup: &VolumeBackup) -> String {
     match backup.slot {
         0 => format!("{}.{}", backup.service, backup.node),

@@ -1,7 +1,7 @@
-//! Writes JSON values as YAML that is easy to read.
+//! Writes JSON values as readable YAML.
 //!
-//! Invariant: any YAML 1.1 or 1.2 parser reads the same value back, because text that could be read as another type is
-//! quoted.
+//! Invariant: any YAML 1.1 or 1.2 parser reads the same value back, because strings that could be parsed as another
+//! type are quoted.
 
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
-//! Replays a recorded series through alert rules, with the evaluation code of the masters.
+//! Replays a recorded series through alert rules, using the masters' evaluation code.
 //!
 //! Invariant: at each point in time the rules see only what the leader would have seen, never later values. A firing is
-//! correct if it overlaps a labelled window, and a window is found if a firing overlaps it.
+//! a true positive if it overlaps a labelled window, and a window counts as detected if a firing overlaps it.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Replays a recorded demand through the autoscaler of the masters, and reports what it would have cost and missed.
+//! Replays recorded demand through the masters' autoscaler, and reports the resulting cost and unserved demand.
 //!
 //! Invariant: every decision is made by the real autoscaler (`skein_master_autoscaler`).
 
@@ -33,7 +33,7 @@ fn figures(report: &Report) -> serde_json::Value {
     })
 }
 
-/// Formats the results of the chosen mode beside the others.
+/// Formats the results of the chosen mode next to the others.
 pub fn table(mode: AutoscaleMode, report: &Report, others: &[(&str, Report)]) -> String {
     let row = |name: &str, report: &Report| {
         format!(

@@ -1,8 +1,9 @@
-//! What `skein simulate` computes: it replays recorded tables through the scheduler, the autoscaler and the alert rules
-//! of the masters.
+//! The simulations behind `skein simulate`: replays recorded data through the masters' scheduler, autoscaler and alert
+//! rules.
 //!
-//! Invariant: the same input and seed give the same result. Only the measured times of placements differ.
-//! Deliberately not here: the decisions (`master/planner` and its siblings), files and flags (`cli`).
+//! Invariant: the same input and seed produce the same result, except for the measured placement times.
+//!
+//! See `master/planner` and its sibling crates for the decisions, and `cli` for files and flags.
 
 pub mod alert;
 pub mod autoscale;

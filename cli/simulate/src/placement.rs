@@ -1,4 +1,4 @@
-//! Places the instances of a trace on its nodes, and reports how well they fill them.
+//! Places the instances of a trace on its nodes, and reports how densely they are packed.
 
 mod replay;
 mod table;

@@ -1,7 +1,8 @@
-//! Reads tables as spreadsheets, databases and scripts save them: quoted or not, with commas, semicolons or tabs, with
-//! a title above the header and a total below the numbers.
+//! Reads tables exported by spreadsheets, databases and scripts: quoted or unquoted, separated by commas, semicolons or
+//! tabs, and optionally with a title above the header and a total row at the bottom.
 //!
-//! Invariant: nothing is guessed. An ambiguous number or date is refused with its line, and every skipped row is noted.
+//! Invariant: nothing is guessed. An ambiguous number or date is rejected with its line number, and every skipped row
+//! is reported.
 
 mod notation;
 

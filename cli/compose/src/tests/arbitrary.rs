@@ -1,4 +1,4 @@
-//! Tests that reading any text ends with a stack or with findings.
+//! Tests that arbitrary input produces either a stack or diagnostics.
 
 use proptest::prelude::{Strategy as Generator, prop, prop_assert, prop_assert_eq, proptest};
 

@@ -1,4 +1,4 @@
-//! Tests of errors and warnings, with their place in the file.
+//! Tests of errors and warnings, and of their positions in the file.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests of secrets: their names and content, their mounts, and errors with their place.
+//! Tests of secrets: their names, content and mounts, and errors with their positions.
 
 use skein_common::config::ConfigRef;
 

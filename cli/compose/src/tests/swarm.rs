@@ -1,4 +1,4 @@
-//! Tests of Docker Swarm features that Skein does not have: each is refused or causes a warning.
+//! Tests of Docker Swarm features that Skein does not support: each is rejected or causes a warning.
 
 use super::*;
 

@@ -1,10 +1,9 @@
-//! Simple scalers for comparison: one extrapolates the trend, one repeats yesterday's growth, and an oracle knows the
-//! future.
+//! Simple baseline scalers: one extrapolates the trend, one repeats yesterday's growth, and an oracle knows the future.
 //!
 //! Invariant: they get the same demand, capacity and delay as the replay, and follow simple rules. There is one
-//! decision per step. The desired number is what the expected demand needs at the target. Deviations within 10 % are
-//! ignored. Growth is limited to doubling or adding four, whichever is more, and shrinking to the largest desired
-//! number of the last five steps. Only the oracle sees future demand.
+//! decision per step. The desired count is the number of instances needed to serve the expected demand at the target.
+//! Deviations within 10 % are ignored. Scaling up is limited to doubling or adding four instances, whichever is more,
+//! and scaling down stops at the highest desired count of the last five steps. Only the oracle sees future demand.
 
 use std::collections::VecDeque;
 

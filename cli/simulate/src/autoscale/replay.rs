@@ -1,8 +1,8 @@
-//! Replays a demand step by step, and compares it with the capacity that the autoscaler provided.
+//! Replays demand step by step, and compares it with the capacity that the autoscaler provided.
 //!
-//! Invariant: a decision uses the demand only up to its own step. An instance serves its whole capacity. A new instance
-//! serves once the delay after the decision has passed. Removed instances stop at once, and are taken from those that
-//! serve.
+//! Invariant: a decision uses only the demand up to its own step. An instance can serve its full capacity. A new
+//! instance starts serving once the delay after the decision has passed. Removed instances stop immediately, and are
+//! taken from the serving instances.
 
 use std::{collections::BTreeMap, collections::VecDeque, time::Duration};
 

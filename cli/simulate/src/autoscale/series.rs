@@ -1,7 +1,7 @@
-//! Reads a demand over time from a CSV file.
+//! Reads a time series of demand from a CSV file.
 //!
-//! Invariant: there are at least two values, none of them negative, at equal steps. The first two determine the step,
-//! which is at most a minute. The header may be missing.
+//! Invariant: there are at least two values, all non-negative and evenly spaced. The first two determine the step,
+//! which is at most a minute. The header is optional.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Reads nodes and instances from CSV traces. The column names determine the format.
 //!
-//! Invariant: errors name file, line and column.
+//! Invariant: errors include the file, line and column.
 
 use skein_common::{
     Resources,

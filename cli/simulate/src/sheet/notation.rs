@@ -1,6 +1,6 @@
-//! Detects how a column writes numbers and dates: `1,234.5` or `1.234,5`, `14.02.2018` or `02/14/2018`.
+//! Detects the number and date format of a column: `1,234.5` or `1.234,5`, `14.02.2018` or `02/14/2018`.
 //!
-//! Invariant: a column has one notation, which is derived from all of its cells. If the cells are ambiguous, it has
+//! Invariant: a column has one format, which is inferred from all of its cells. If the cells are ambiguous, it has
 //! none.
 
 use skein_common::Timestamp;
@@ -13,9 +13,10 @@ pub(crate) enum Notation {
 }
 
 impl Notation {
-    /// Finds the notation of a column. Returns `None` if the cells would have other values in each notation.
+    /// Detects the notation of a column. Returns `None` if the cells are ambiguous, with different values in different
+    /// notations.
     ///
-    /// `has_commas` says that commas separate the cells, so an unquoted number cannot have a decimal comma.
+    /// `has_commas` means that commas separate the cells, so an unquoted number cannot have a decimal comma.
     pub(crate) fn of<'c>(cells: impl Iterator<Item = &'c str>, has_commas: bool) -> Option<Self> {
         let (mut point, mut comma, mut is_same, mut has_comma) = (true, true, true, false);
         for cell in cells {
