@@ -1,4 +1,4 @@
-//! The protobuf codec of streams: that of tonic, with smaller buffers and the decoder of unary calls.
+//! The protobuf codec for streams: tonic's codec with smaller buffers, and with the same decoder as unary calls.
 
 use std::marker::PhantomData;
 

@@ -2,7 +2,6 @@
 //!
 //! Invariant: data from a peer becomes a domain value only through `TryFrom`, which never panics. Outgoing data is
 //! converted with `From`. The specification is `proto/skein/v1/*.proto`.
-//! Deliberately not here: transport, retries, servers.
 
 mod codec;
 pub mod convert;
@@ -32,7 +31,7 @@ pub struct Method {
     pub path: &'static str,
     /// The access that it needs.
     pub access: v1::Access,
-    /// It answers with a stream.
+    /// The response is a stream.
     pub is_stream: bool,
 }
 

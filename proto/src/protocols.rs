@@ -1,9 +1,9 @@
-//! Versions of the protocol between masters and agents, and how both sides agree on one.
+//! Versions of the protocol between masters and agents, and version negotiation.
 //!
-//! New fields and messages that the other side may ignore need no new version. A change that it must know about does:
-//! increase [`ProtocolRange::OURS`]`.newest`, and do the new thing only in sessions of that version.
+//! New fields and messages that the peer may ignore do not need a new version. A change that the peer must understand
+//! does: increase [`ProtocolRange::OURS`]`.newest`, and enable the new behavior only in sessions of that version.
 //!
-//! Invariant: a build speaks its newest version and the two before it, so agents can be upgraded later than the masters.
+//! Invariant: a build supports its latest version and the two before it, so agents can be upgraded after the masters.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use std::fmt;
 /// [`ProtocolRange::OURS`].
 pub const AGENT_PROTOCOL: u32 = ProtocolRange::FIRST;
 
-/// The versions that a program speaks.
+/// The protocol versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProtocolRange {
     pub oldest: u32,
@@ -19,12 +19,12 @@ pub struct ProtocolRange {
 }
 
 impl ProtocolRange {
-    /// The version of the first release, whose agents and masters do not tell a range.
+    /// The version of the first release, whose agents and masters do not advertise a range.
     pub const FIRST: u32 = 1;
     /// What this build speaks.
     pub const OURS: Self = Self { oldest: Self::FIRST, newest: Self::FIRST };
 
-    /// The newest version that both sides speak.
+    /// The highest version that both sides support.
     #[must_use]
     pub fn common(self, other: Self) -> Option<u32> {
         let newest = self.newest.min(other.newest);

@@ -1,11 +1,12 @@
 //! Passes the messages of unary calls through tonic as bytes.
 //!
-//! tonic's code is generic over the messages. It would be compiled anew for each of more than a hundred calls, and would
-//! copy a message of two kilobytes from layer to layer. In the generated clients and servers, each unary call is one
+//! tonic's code is generic over the message types. It would be monomorphized for each of more than a hundred calls, and
+//! would copy a two-kilobyte message from layer to layer. In the generated clients and servers, each unary call is one
 //! line that uses this module (`proto/generator/src/unary_calls.rs`).
 //!
-//! Invariant: callers notice no difference, also in errors.
-//! Deliberately not here: streams, whose public types name their messages (`codec.rs`).
+//! Invariant: callers see the same behavior, including errors.
+//!
+//! Streams use `codec.rs` instead, because their public types include the message types.
 
 use std::{convert::Infallible, pin::Pin, sync::Arc};
 

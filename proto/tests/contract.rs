@@ -1,7 +1,7 @@
-//! The promise of the API: programs that were written against a release keep working, and every field says what it means.
+//! The API's compatibility contract: clients written against a release keep working, and every field is documented.
 //!
-//! `released.txt` has each field, enum value and method of the last release, one a line. At a release, after this test has
-//! passed, `BLESS=1 cargo test -p skein-proto --test contract` adds what is new.
+//! `released.txt` lists each field, enum value and method of the last release, one per line. At release time, once this
+//! test passes, `BLESS=1 cargo test -p skein-proto --test contract` adds the new ones.
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
 

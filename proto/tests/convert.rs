@@ -1,4 +1,4 @@
-//! Conversions round-trip, and bad input is answered with every violation.
+//! Tests that conversions round-trip, and that all violations are reported for invalid input.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 

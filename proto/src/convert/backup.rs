@@ -1,4 +1,4 @@
-//! Conversions of the policy for backups of a service's volumes.
+//! Conversions of volume backup policies.
 
 use skein_common::service::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
 

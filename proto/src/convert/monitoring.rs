@@ -1,4 +1,4 @@
-//! Conversions of the measuring intervals for agents.
+//! Conversions of the agents' sampling intervals.
 
 use std::time::Duration;
 

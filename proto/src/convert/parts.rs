@@ -1,7 +1,7 @@
-//! Splits messages that are too large for the wire, and joins the parts again.
+//! Splits messages that are too large for the wire, and reassembles them.
 //!
-//! Invariant: joining the parts gives the original message. A single entry is never split, so a part exceeds
-//! [`PART_BYTES`] only when one entry does.
+//! Invariant: joining the parts yields the original message. A single entry is never split, so a part exceeds
+//! [`PART_BYTES`] only if one entry does.
 
 use prost::Message;
 use skein_common::batches::by_size;
@@ -78,7 +78,7 @@ pub fn cut<M: InParts>(mut message: M) -> Vec<M> {
     groups.into_iter().enumerate().map(part).collect()
 }
 
-/// Joins the parts of messages that arrive one after the other.
+/// Reassembles messages from parts that arrive in order.
 #[derive(Debug, Default)]
 pub struct Joiner<M>(Option<M>);
 

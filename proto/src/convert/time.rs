@@ -1,7 +1,7 @@
 //! Conversions of timestamps and durations.
 //!
 //! Invariant: outgoing values are within the ranges of `google.protobuf.Timestamp` and `Duration`, because JSON clients
-//! refuse a whole response with a value outside them.
+//! reject the whole response if one value is out of range.
 
 use std::time::Duration;
 

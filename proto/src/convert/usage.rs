@@ -1,4 +1,4 @@
-//! Conversions of usage samples. NaN and negative values from a peer are refused here.
+//! Conversions of usage samples. NaN and negative values from a peer are rejected here.
 
 use skein_common::usage::{HostUsage, InstanceUsage, Pressure};
 
