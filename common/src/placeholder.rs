@@ -1,8 +1,8 @@
 //! Placeholders in a spec that are expanded for each instance, such as `{{.Node.Hostname}}`.
 //!
 //! Invariant: expansion never fails. Unknown placeholders are left unchanged, because other tools also use templates.
-//! Expressions and functions are not supported, except for Docker's syntax for label names that contain dots: `{{index
-//! .Service.Labels "com.example.tier"}}`.
+//! Expressions and functions are not supported, except for Docker's syntax for label names that contain dots:
+//! `{{index .Service.Labels "com.example.tier"}}`.
 
 use crate::{
     InstanceId, ServiceId,
