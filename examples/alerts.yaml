@@ -1,19 +1,19 @@
-# Rules, routes and receivers of alerts.
+# Alert rules, routes and receivers.
 #
 #   skein alert apply -f examples/alerts.yaml
 #   skein alert test pager
 #
-# The default rules are on anyway; skein alert rules lists them. docs/alerts.md explains all keys.
+# The default rules remain enabled; skein alert rules lists them. docs/alerts.md explains all keys.
 
-# Added to every alert, so that receivers tell clusters apart.
+# Added to every alert so that receivers can distinguish clusters.
 labels:
   cluster: shop
 
-# Default rules that are off.
+# Default rules to disable.
 disabled: [LeaderFlapping]
 
 rules:
-  # expr is a part of PromQL. Each element of its result is an alert.
+  # expr uses a subset of PromQL. Each element of its result is an alert.
   - alert: ErrorRatio
     expr: |
       skein_service_error_ratio > 0.05
@@ -33,7 +33,7 @@ rules:
     annotations:
       summary: "{{ $labels.service }} answers slowly: p95 is {{ $value | humanizeDuration }}"
 
-  # This rule replaces the default rule of the same name.
+  # This rule overrides the default rule of the same name.
   - alert: ServiceBelowDesired
     expr: skein_service_missing > 0
     for: 5m
@@ -48,7 +48,7 @@ route:
   group_interval: 5m
   repeat_interval: 4h
   routes:
-    # Heartbeat always fires. Send it to a service that calls you when it stops coming.
+    # Heartbeat always fires. Send it to a service that pages you when it stops arriving.
     - matchers: [alertname="Heartbeat"]
       receiver: watchdog
       group_wait: 0s
@@ -78,13 +78,13 @@ receivers:
       urls: [http://alertmanager.example.org:9093]
   - name: watchdog
     exec:
-      # A program in the folder that the masters were started with: --alert-programs /etc/skein/alerts
+      # An executable in the directory that the masters allow: --alert-programs /etc/skein/alerts
       command: [/etc/skein/alerts/ping]
     send_resolved: false
     timeout: 5s
 
 inhibit:
-  # While a node is down, warnings about the same node are not sent.
+  # While a node is down, warnings about the same node are suppressed.
   - source: [alertname="NodeDown"]
     target: [severity="warning"]
     equal: [node]

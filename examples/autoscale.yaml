@@ -1,4 +1,4 @@
-# A service that follows its load, and one that stops while it has no requests.
+# One service that scales with its load, and one that scales to zero when idle.
 #
 #   skein stack deploy -c examples/autoscale.yaml autoscale
 #   skein autoscale status autoscale_web --watch     # then send requests to http://any-node:8088/
@@ -8,8 +8,8 @@ x-sample: &sample
   healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
 
 services:
-  # One instance for each 20 requests a second. The times are short so that you see something soon. Without
-  # them the service grows by 100 % or 4 instances in 15 s, and shrinks after 5 minutes.
+  # One instance per 20 requests per second. The timings are aggressive so that you see results quickly. By
+  # default, a service scales up by 100% or 4 instances every 15 s, and scales down after 5 minutes.
   web:
     <<: *sample
     ports: ["8088:8080"]
@@ -23,7 +23,7 @@ services:
         up: { policies: [{ percent: 900%, period: 15s }] }
         down: { window: 10s }
         burst: { window: 5s }
-  # No instance while there are no requests. The first request waits until one is ready.
+  # Runs no instances while idle. The first request is held until an instance is ready.
   rare:
     <<: *sample
     ports: ["8089:8080"]

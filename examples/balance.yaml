@@ -1,4 +1,4 @@
-# Load balancing: every node serves each published port and forwards to the instances.
+# Load balancing: every node listens on each published port and forwards traffic to the instances.
 #
 #   skein stack deploy -c examples/balance.yaml balance
 #   curl http://any-node:8081/
@@ -8,7 +8,7 @@ x-sample: &sample
   healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
 
 services:
-  # Balances single requests. A slow instance gets fewer, and one that fails repeatedly gets none for a while.
+  # Balances individual requests. A slow instance receives fewer, and one that keeps failing is ejected temporarily.
   shop:
     <<: *sample
     ports: ["8081:8080"]
@@ -21,14 +21,14 @@ services:
         ejection: { failures: 5, time: 30s }
         retries: 2
         timeouts: { request: 30s, drain: 20s }
-  # The same user reaches the same instance, as long as it has room.
+  # Each user sticks to one instance, as long as that instance has capacity.
   carts:
     <<: *sample
     ports: ["8082:8080"]
     deploy: { replicas: 2 }
     x-skein:
       balance: { mode: http, algorithm: consistent_hash, hash_by: { cookie: user } }
-  # Balances connections of any protocol. One on which nothing moves for an hour is closed.
+  # Balances connections of any protocol. A connection is closed after an hour of inactivity.
   store:
     <<: *sample
     ports: ["8083:8080"]

@@ -1,10 +1,10 @@
-# Two jobs that run at certain times.
+# Two scheduled jobs.
 #
 #   skein stack deploy -c examples/cron.yaml cron
-#   skein job ls                          # when each is due, and how its last run went
+#   skein job ls                          # each job's next run time and last result
 #   skein job run cron_backup             # runs it now
-#   skein job history cron_backup         # the runs that are kept
-#   skein logs cron_backup                # what the latest run wrote
+#   skein job history cron_backup         # the retained runs
+#   skein logs cron_backup                # logs of the latest run
 #   skein job suspend cron_backup         # no more runs until: skein job resume cron_backup
 services:
   backup:
@@ -16,8 +16,8 @@ services:
       schedule:
         cron: "30 2 * * mon-fri"    # minute, hour, day of month, month, day of week
         time_zone: Europe/Berlin
-        concurrency: forbid         # allow: both run; forbid: the later is skipped; replace: the earlier is deleted
-        missed: run_once            # after a time without masters: run the latest missed time once, or skip
+        concurrency: forbid         # allow: run both; forbid: skip the new run; replace: delete the old run
+        missed: run_once            # after a master outage: run the latest missed time once, or skip
         starting_deadline: 1h
         keep_completed: 5
         keep_failed: 2

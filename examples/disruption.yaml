@@ -1,16 +1,16 @@
-# Priorities when there is not enough room, and how many instances of a service may be missing.
+# Priority-based preemption and disruption budgets.
 #
-# Licences stand for room here, so that it is short on any machine: start each agent with --resource licence=1.
+# Licenses are the scarce resource, so that this works on any machine: start each agent with --resource licence=1.
 #
 #   skein stack deploy -c examples/disruption.yaml disruption
-#   skein service scale disruption_urgent=2         # stops two instances of batch, which then wait
+#   skein service scale disruption_urgent=2         # preempts two batch instances, which stay pending
 #   skein service ps disruption_batch
-#   skein service scale disruption_urgent=0         # batch is complete again
+#   skein service scale disruption_urgent=0         # batch returns to full size
 #
-# A rollout, a drain or a rebalancing leaves web three instances that serve:
+# During a rollout, a drain or rebalancing, at least three web instances keep serving:
 #
 #   skein node drain n2
-#   skein node activate n2                          # nothing moves back by itself
+#   skein node activate n2                          # instances do not move back automatically
 #   skein rebalance
 x-sample: &sample
   image: ${IMAGE:-skein-sample}:${TAG:-v1}
@@ -29,7 +29,7 @@ services:
       priority: 20
       devices: { licence: 1 }
       disruption: { max_unavailable: 2 }
-  # Its priority is more than 10 higher than that of batch, so it may displace batch.
+  # Its priority exceeds batch's by more than 10, so it can preempt batch.
   urgent:
     <<: *sample
     deploy: { replicas: 0 }

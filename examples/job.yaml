@@ -1,4 +1,4 @@
-# A job that must end well before a service starts, and one that runs once on every node.
+# A job that must succeed before a service starts, and one that runs once on every node.
 #
 #   skein stack deploy -c examples/job.yaml job
 services:

@@ -1,4 +1,4 @@
-# Services reach each other by name, also without a published port.
+# Services reach each other by name, even without a published port.
 #
 #   skein stack deploy -c examples/names.yaml names
 #   skein exec names_asker /skein-sample get http://web:8080/
@@ -8,8 +8,8 @@ x-sample: &sample
   healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
 
 services:
-  # The name web stands for a virtual address that never changes. The balancer of the asking container's node
-  # listens there, on the ports of the container. www is another name for the same service.
+  # The name web resolves to a stable virtual address. The balancer on the client's node listens on that
+  # address, on the container's ports. www is an alias for the same service.
   web:
     <<: *sample
     ports: ["8080"]
@@ -17,7 +17,7 @@ services:
     deploy: { replicas: 2, update_config: { order: start-first } }
     x-skein:
       balance: { mode: http, algorithm: round_robin, slow_start: 0s }
-  # In the same stack, web is enough. Services of other stacks ask for web.names.
+  # Within the same stack, web is enough. Services in other stacks use web.names.
   asker:
     <<: *sample
     deploy: { replicas: 2 }

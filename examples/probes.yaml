@@ -7,8 +7,8 @@ services:
     ports: [8080]
     x-skein:
       probes:
-        # Runs first, twice a second. The other two wait until it has passed. Failures of the first two minutes
-        # do not count.
+        # Runs first, twice a second. The other two probes wait until it passes. Failures in the first two
+        # minutes are ignored.
         startup: { tcp: 8080, start_period: 2m, start_interval: 500ms }
         # While it fails, the instance receives no traffic. Its container keeps running.
         readiness:
@@ -17,7 +17,7 @@ services:
           timeout: 500ms
           retries: 2
           successes: 2
-        # After three failures in a row the container is stopped and started again.
+        # The container is restarted after three consecutive failures.
         liveness: { exec: [/skein-sample, --healthcheck], interval: 5s, timeout: 2s, retries: 3 }
     deploy:
       replicas: 2

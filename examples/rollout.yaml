@@ -1,5 +1,5 @@
-# All settings of a rollout. One canary starts first. When it has been ready for a while, the others follow, two at
-# a time. Each new instance is ready before an old one stops. If too many fail, the old version comes back.
+# All rollout settings. One canary starts first. Once it has been ready for a while, the others follow, two at a
+# time. Each new instance is ready before an old one stops. If too many fail, the service is rolled back.
 #
 #   skein stack deploy -c examples/rollout.yaml rollout
 #   TAG=v2 skein stack deploy -c examples/rollout.yaml rollout

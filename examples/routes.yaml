@@ -1,4 +1,4 @@
-# Several services share ports 80 and 443 of every node, by host and path. TLS ends at the node.
+# Several services share ports 80 and 443 on every node, routed by host and path. TLS is terminated at the node.
 #
 #   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=shop.example \
 #     -addext subjectAltName=DNS:shop.example,DNS:*.shop.example -keyout shop.pem -out shop.crt
@@ -11,7 +11,7 @@ x-sample: &sample
   healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
 
 services:
-  # All requests for shop.example that no longer path matches. http:// is redirected to https://.
+  # All requests for shop.example that do not match a longer path. http:// is redirected to https://.
   web:
     <<: *sample
     deploy: { replicas: 2 }
@@ -26,13 +26,13 @@ services:
       balance: { algorithm: adaptive }
       routes:
         - { host: shop.example, path: /api, port: 8080, tls: { certificate: shop-cert, redirect: true } }
-  # Every other name below shop.example, on port 80 without TLS.
+  # All subdomains of shop.example, on port 80 without TLS.
   other:
     <<: *sample
     x-skein:
       routes:
         - { host: "*.shop.example", port: 8080 }
 
-# To replace the certificate, create another config and name it above (tls: shop-cert-2027). No connection ends.
+# To rotate the certificate, create a new config and reference it above (tls: shop-cert-2027). Connections stay open.
 configs:
   shop-cert: { external: true }

@@ -1,9 +1,9 @@
-# Datagrams: every node serves a published UDP port.
+# UDP load balancing: every node listens on a published UDP port.
 #
 #   skein stack deploy -c examples/udp.yaml udp
-#   skein exec udp_echo -- /skein-sample ask echo:5353 hello     # answers: echo-1: hello
+#   skein exec udp_echo -- /skein-sample ask echo:5353 hello     # prints: echo-1: hello
 #
-# All datagrams of a source go to one instance until both sides are silent or the instance leaves.
+# All datagrams from one source go to the same instance until both sides are idle or the instance is removed.
 services:
   echo:
     image: ${IMAGE:-skein-sample}:${TAG:-v1}

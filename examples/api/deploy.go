@@ -1,11 +1,11 @@
-// Deploy an image, wait until the service is healthy, and go back when it is not.
+// Deploy an image, wait for the service to become healthy, and roll back if it does not.
 //
 //	deploy MASTERS SERVICE IMAGE
 //
 // MASTERS are the API addresses of all masters: 10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070.
-// A secured cluster needs two variables: SKEIN_CA is a file with the output of `skein cluster ca`, and SKEIN_TOKEN comes
-// from `skein token create`. Without SKEIN_CA the program speaks plain text.
-// Exit code 0: the image runs. 1: it does not, and the service is as it was before. 2: the change was refused.
+// A secured cluster requires two variables: SKEIN_CA is a file that contains the output of `skein cluster ca`, and
+// SKEIN_TOKEN comes from `skein token create`. Without SKEIN_CA, the client connects in plain text.
+// Exit codes: 0 if the image is running; 1 if it is not, and the service is as before; 2 if the change was rejected.
 package main
 
 import (
@@ -65,8 +65,8 @@ func connect(masters string) (*grpc.ClientConn, error) {
 	return grpc.Dial("skein:///masters", options...)
 }
 
-// once makes a change exactly once. The request id is the same each time, so a change that has taken effect is not made
-// again. Versions of grpc-go before 1.40 do not repeat calls themselves.
+// once applies a change exactly once. Every retry uses the same request ID, so a change that has taken effect is not
+// applied again. Versions of grpc-go before 1.40 do not retry calls automatically.
 func once(write func(ctx context.Context, requestID string) (*api.Service, error)) (*api.Service, error) {
 	random := make([]byte, 16)
 	if _, err := rand.Read(random); err != nil {
@@ -104,9 +104,9 @@ func changeImage(services api.ServiceServiceClient, name, image string) (*api.Se
 		changed, err := services.UpdateService(ctx, &api.UpdateServiceRequest{
 			Service: known.Service.Id,
 			Spec:    &api.ServiceSpec{Container: container},
-			// All other fields stay as they are, also those that these stubs do not know.
+			// All other fields are preserved, including those that these stubs do not know about.
 			UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"container.image"}},
-			// ABORTED when someone else has changed the service since it was read.
+			// Fails with ABORTED if someone else has changed the service since it was read.
 			Etag:      known.Service.Etag,
 			RequestId: requestID,
 		})
@@ -114,13 +114,13 @@ func changeImage(services api.ServiceServiceClient, name, image string) (*api.Se
 	})
 }
 
-// wait returns the service as soon as it is known whether the change worked, or as it is when the time is over.
+// wait returns the service as soon as the outcome of the change is known, or its latest state on timeout.
 func wait(services api.ServiceServiceClient, changed *api.Service, limit time.Duration) (*api.Service, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	now := changed
 	for ctx.Err() == nil {
-		// A new watch begins with the service as it is, so nothing is missed when one ends.
+		// A new watch starts with a snapshot of the service, so nothing is missed when a watch closes.
 		watch, err := services.WatchServices(ctx, &api.WatchServicesRequest{Service: changed.Id, IncludeStatus: true})
 		for err == nil {
 			var message *api.WatchServicesResponse
@@ -147,7 +147,7 @@ func wait(services api.ServiceServiceClient, changed *api.Service, limit time.Du
 	return now, nil
 }
 
-// explain tells each invalid field, or the reason.
+// explain describes each invalid field, or else returns the error message.
 func explain(err error) string {
 	for _, detail := range status.Convert(err).Details() {
 		if request, ok := detail.(*errdetails.BadRequest); ok {
@@ -182,8 +182,8 @@ func deploy(masters, name, image string) (int, error) {
 		return 0, nil
 	}
 	failure := fmt.Errorf("%s does not run %s: %s", name, image, readiness.GetMessage())
-	// Nothing to undo when the masters went back themselves, when someone else has changed the service since, or when it
-	// is new.
+	// There is nothing to undo if the masters already rolled back, if someone else has changed the service since, or if
+	// the service is new.
 	if now.Generation != changed.Generation || now.Rollout == nil {
 		return 1, failure
 	}

@@ -1,11 +1,11 @@
-"""Deploy an image, wait until the service is healthy, and go back when it is not.
+"""Deploy an image, wait for the service to become healthy, and roll back if it does not.
 
     deploy.py MASTERS SERVICE IMAGE [SECONDS]
 
 MASTERS are the API addresses of all masters: 10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070.
-A secured cluster needs two variables: SKEIN_CA is a file with the output of `skein cluster ca`, and SKEIN_TOKEN comes
-from `skein token create`. Without SKEIN_CA the program speaks plain text.
-Exit code 0: the image runs. 1: it does not, and the service is as it was before. 2: the change was refused.
+A secured cluster requires two variables: SKEIN_CA is a file that contains the output of `skein cluster ca`, and
+SKEIN_TOKEN comes from `skein token create`. Without SKEIN_CA, the client connects in plain text.
+Exit codes: 0 if the image is running; 1 if it is not, and the service is as before; 2 if the change was rejected.
 """
 
 import os
@@ -29,8 +29,8 @@ def connect(masters):
     target = "ipv4:" + masters
     options = [
         ("grpc.service_config", SERVICE_CONFIG),
-        # Every master has this name in its certificate. Without it gRPC would send the list of addresses, which masters
-        # of the first release refuse.
+        # Every master has this name in its certificate. Without it, gRPC would send the address list as the authority,
+        # which masters of the first release reject.
         ("grpc.default_authority", MASTER_NAME),
         ("grpc.ssl_target_name_override", MASTER_NAME),
     ]
@@ -46,10 +46,10 @@ def connect(masters):
 
 
 def once(write, request):
-    """Make a change exactly once.
+    """Apply a change exactly once.
 
-    The service config repeats a call that fails. The request id is the same each time, so a change that has taken
-    effect is not made again. Only after a deadline does the caller have to repeat the call itself.
+    The service config retries failed calls. Every retry uses the same request ID, so a change that has taken effect
+    is not applied again. The caller needs to retry only when a deadline is exceeded.
     """
     request.request_id = str(uuid.uuid4())
     for attempt in range(3):
@@ -73,19 +73,19 @@ def change_image(services, name, image):
         api.UpdateServiceRequest(
             service=known.id,
             spec=api.ServiceSpec(container=container),
-            # All other fields stay as they are, also those that these stubs do not know.
+            # All other fields are preserved, including those that these stubs do not know about.
             update_mask=field_mask_pb2.FieldMask(paths=["container.image"]),
-            # ABORTED when someone else has changed the service since it was read.
+            # Fails with ABORTED if someone else has changed the service since it was read.
             etag=known.etag,
         ),
     )
 
 
 def wait(services, changed, seconds):
-    """The service as soon as it is known whether the change worked, or as it is when the time is over."""
+    """Return the service as soon as the outcome of the change is known, or its latest state on timeout."""
     deadline, now = time.monotonic() + seconds, changed
     while time.monotonic() < deadline:
-        # A new watch begins with the service as it is, so nothing is missed when one ends.
+        # A new watch starts with a snapshot of the service, so nothing is missed when a watch closes.
         request = api.WatchServicesRequest(service=changed.id, include_status=True)
         watch = services.WatchServices(request, timeout=deadline - time.monotonic())
         try:
@@ -111,7 +111,7 @@ def wait(services, changed, seconds):
 
 
 def explain(error):
-    """What is wrong, from the details of an error: each invalid field, or the reason."""
+    """Describe each invalid field in the error's details, or else return the error message."""
     status = rpc_status.from_call(error)
     for detail in status.details if status else []:
         if detail.Is(error_details_pb2.BadRequest.DESCRIPTOR):
@@ -133,8 +133,8 @@ def main(masters, name, image, seconds="300"):
         print(f"{name} runs {image}")
         return 0
     print(f"{name} does not run {image}: {readiness.message}", file=sys.stderr)
-    # Nothing to undo when the masters went back themselves, when someone else has changed the service since, or when it
-    # is new.
+    # There is nothing to undo if the masters already rolled back, if someone else has changed the service since, or if
+    # the service is new.
     if now.generation == changed.generation and now.HasField("rollout"):
         undo = api.ControlRolloutRequest(service=now.id, control=api.ROLLOUT_CONTROL_UNDO)
         back = once(services.ControlRollout, undo)

@@ -1,4 +1,4 @@
-# Files that the cluster keeps and mounts into containers. Edit app.conf and deploy again: that is a rollout.
+# Files that the cluster stores and mounts into containers. Editing app.conf and redeploying triggers a rollout.
 #
 #   skein stack deploy -c examples/configs/compose.yaml app
 #   skein exec app_web -- /skein-sample cat /etc/app.conf
@@ -18,7 +18,7 @@ services:
 configs:
   app:
     file: ./app.conf
-  # The placeholders are filled in for each instance.
+  # The placeholders are expanded for each instance.
   motto:
     content: "{{.Task.Slot}} of {{.Service.Name}}, on {{.Node.Hostname}}\n"
     template_driver: golang

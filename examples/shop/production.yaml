@@ -1,4 +1,4 @@
-# What differs in production. Deploy it together with compose.yaml:
+# Production overrides. Deploy this file together with compose.yaml:
 #
 #   skein stack config -c examples/shop/compose.yaml -c examples/shop/production.yaml     # shows the result
 #   skein stack deploy -c examples/shop/compose.yaml -c examples/shop/production.yaml shop
