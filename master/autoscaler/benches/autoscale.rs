@@ -1,4 +1,4 @@
-//! Measures one pass of the autoscaler: 1,000 services with three instances each on 100 nodes. Each service gets
+//! Benchmarks one autoscaler pass: 1,000 services with three instances each on 100 nodes. Each service receives
 //! requests on three nodes.
 //!
 //! ```text

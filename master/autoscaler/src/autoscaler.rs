@@ -1,9 +1,10 @@
-//! Runs the autoscaler of the leader: one pass over all services with a policy returns the changes to propose.
+//! The leader's autoscaler. One pass over all services that have a policy returns the changes to propose.
 //!
-//! Invariant: a function of the observations since the leader began. What must survive a change of leader is
-//! replicated ([`AutoscaleState`]). A measurement that is missing never reduces the number of instances.
-//! Memory grows with the number of services only.
-//! Deliberately not here: clocks, sessions, proposals (`controllers/autoscaler` in the `master` crate).
+//! Invariant: the result is a function of the observations since this master became the leader. Anything that must
+//! survive a leader change is replicated ([`AutoscaleState`]). A missing measurement never reduces the replica count.
+//! Memory use grows only with the number of services.
+//!
+//! See `controllers/autoscaler` in the `master` crate for the loop that runs the passes and proposes their results.
 
 mod forecasts;
 

@@ -1,8 +1,8 @@
-//! Combines what the metrics ask for into one number of instances, and applies the limits of the policy to it.
+//! Combines the replica counts that the metrics propose into one, and applies the policy's limits to it.
 //!
-//! Invariant: the result is within the bounds of the policy, unless nothing may be changed at all. An unavailable
-//! metric never removes instances. A forecast only adds instances. Equal questions have equal answers.
-//! The rules are those of Kubernetes' horizontal autoscaler, and Knative's for bursts.
+//! Invariant: the result is within the policy's bounds, unless no change is allowed at all. An unavailable metric never
+//! removes instances, and a forecast only adds instances. The same input always yields the same decision. The rules
+//! follow the Kubernetes Horizontal Pod Autoscaler, and Knative for bursts.
 
 use skein_common::service::{AutoscaleMode, Combination, Side};
 use skein_master_state::scaling_decision::{Reason, Source};

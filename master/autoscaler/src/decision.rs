@@ -18,7 +18,8 @@ pub struct Decision {
     pub at: Timestamp,
     pub from: u32,
     pub replicas: u32,
-    /// The number that the metrics asked for, for the windows of later decisions; `None` = no metric was available.
+    /// The replica count that the metrics proposed, kept for the windows of later decisions; `None` = no metric was
+    /// available.
     pub wish: Option<u32>,
     pub reason: Reason,
     pub proposals: Vec<Proposal>,

@@ -43,7 +43,7 @@ impl<'a> Question<'a> {
         Self { policy, current, asleep, signals, memory, foreseen: None, now, readiness_delay }
     }
 
-    /// The current minimum: that of the policy, or a scheduled one that applies now.
+    /// The current minimum: the policy's minimum, or a scheduled minimum that is in effect.
     #[must_use]
     pub fn least(&self) -> u32 {
         let floors = self.policy.floors.iter().filter(|floor| floor.holds(self.now));

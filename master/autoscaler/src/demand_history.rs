@@ -1,10 +1,10 @@
-//! Records the demand of every service in means of five minutes, so that a policy that is added later knows
-//! the past.
+//! Records the demand of every service as five-minute averages, so that a policy added later starts with a history.
 //!
-//! Invariant: the units need no policy: requests per second, and instances that use all the CPU that they
-//! reserve (without a reservation: cores). [`skein_master_state::state::DemandHistory`] converts them to any
-//! target.
-//! Deliberately not here: the demand by the metric of a policy (`service_forecast`).
+//! Invariant: the units do not depend on a policy. They are requests per second, and CPU usage as a multiple of one
+//! instance's reservation (in cores if there is no reservation). [`skein_master_state::state::DemandHistory`] converts
+//! them to any target.
+//!
+//! See `service_forecast` for demand measured by a policy's own metric.
 
 use std::collections::BTreeMap;
 

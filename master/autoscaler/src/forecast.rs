@@ -1,11 +1,12 @@
-//! Predicts the demand for the time at which an instance requested now will be ready, and for the time at which a new
-//! node will be.
+//! Predicts demand at two horizons: when an instance requested now will be ready, and when a new node will be ready.
+//!
+//! The models learn incrementally, whereas the seasonal models in libraries refit the whole series on every call. Each
+//! sample costs one pass over the models and their simulated autoscalers.
 //!
 //! Invariant: models learn only from past samples. A model is trusted only while a simulated autoscaler that follows it
-//! has done better in the last days than one that follows the current demand ("as now") or yesterday's. Forecasts are
-//! therefore switched off automatically when their error grows, and where "as now" is good enough. Memory is bounded by
-//! samples of a week and a day. One sample costs one pass over the models and their simulated autoscalers.
-//! Deliberately not here: fitting whole time series, as seasonal models in libraries do on every call.
+//! has outperformed, over the last few days, one that follows the current demand ("as now") or yesterday's demand.
+//! Forecasting is therefore disabled automatically when its error grows or when "as now" is good enough. At most a week
+//! and a day of samples is kept in memory.
 
 mod horizon;
 mod model;

@@ -1,8 +1,9 @@
-//! Computes how many instances a service should have: a pure function of its policy, its load and earlier decisions.
+//! Computes the desired replica count of a service as a pure function of its policy, its load and earlier decisions.
 //!
-//! Invariant: no clock, no randomness, no map with random order, no I/O. Measurements and `now` are arguments.
-//! Deliberately not here: taking measurements and proposing the result (the `master` crate), the replicated part of a
-//! decision (`skein-master-state`).
+//! Invariant: no clocks, randomness, unordered maps or I/O. Measurements and `now` are arguments.
+//!
+//! The `master` crate collects the measurements and proposes the result. See `skein-master-state` for the replicated
+//! part of a decision.
 
 mod autoscaler;
 mod decide;

@@ -1,8 +1,8 @@
-//! Turns the proposed number into the final one. The limits apply in this order: activation, burst, windows, cooldown,
-//! rates, waking, bounds.
+//! Turns the proposed replica count into the final one. Limits apply in this order: activation, burst, windows,
+//! cooldown, rates, waking, bounds.
 //!
-//! Invariant: each limit that changes the number is recorded with the number before it. The bounds come last and always
-//! apply.
+//! Invariant: each limit that changes the count is recorded along with the previous count. The bounds come last and
+//! always apply.
 
 use skein_common::{
     Timestamp,

@@ -1,9 +1,10 @@
-//! Sums the load that balancers report for each service over the last seconds: the rate of requests, and requests in
+//! Sums the load that balancers reported for each service over the last few seconds: request rate and requests in
 //! flight.
 //!
-//! Invariant: a sum is complete only while every node with a balancer has reported recently. The load of a node without
-//! a report is unknown, not zero. A service that is missing in a report had no load. Each report is counted once.
-//! Deliberately not here: the load of a single node or instance (`master/src/usage.rs`).
+//! Invariant: a sum is complete only if every node with a balancer has reported recently. The load of a node that has
+//! not reported is unknown, not zero. A service that is absent from a report had no load. Each report is counted once.
+//!
+//! See `master/src/usage.rs` for per-node and per-instance measurements.
 
 use std::{
     collections::{BTreeMap, VecDeque},

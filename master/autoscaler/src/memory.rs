@@ -1,7 +1,7 @@
 //! The autoscaler's memory of earlier decisions.
 //!
-//! Invariant: bounded. Entries older than every window are removed. Entries from the future, after the clock was set
-//! back, count as current.
+//! Invariant: its size is bounded, because entries older than the longest window are removed. Entries dated in the
+//! future, which appear when the clock is set back, count as current.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -23,7 +23,7 @@ pub struct Memory {
     pub burst: Option<Burst>,
 }
 
-/// The number that the metrics asked for, before any window or limit.
+/// The replica count that the metrics proposed, before any window or limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wish {
     pub at: Timestamp,

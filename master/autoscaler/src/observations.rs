@@ -10,7 +10,7 @@ use skein_common::{
 pub struct Observations<'a> {
     pub now: Timestamp,
     pub reports: &'a [(NodeId, Arc<LoadReport>)],
-    /// Returns the newest usage sample of an instance.
+    /// Returns the latest usage sample of an instance.
     pub usage: &'a dyn Fn(&Instance) -> Option<InstanceUsage>,
     /// Values of external metrics, by service and name. Unavailable ones are missing.
     pub external: &'a BTreeMap<(ServiceId, String), u64>,

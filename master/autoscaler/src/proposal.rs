@@ -1,7 +1,7 @@
-//! Computes the number of instances that a single metric asks for.
+//! Computes the desired replica count for one metric.
 //!
-//! Invariant: a pressure above 1 never removes instances, and one below 1 never adds any. Instances without
-//! measurements count as idle when growing, and as fully used when shrinking.
+//! Invariant: a pressure above 1 never removes instances, and a pressure below 1 never adds any. Instances without
+//! measurements count as idle when scaling up and as fully utilized when scaling down.
 
 use skein_common::service::{AutoscalePolicy, Metric, Spread, Target};
 use skein_master_state::scaling_decision::{Broken, Source};

@@ -29,7 +29,7 @@ pub fn milli(number: f64) -> u64 {
     (number * 1000.0).round().clamp(0.0, 9e18) as u64
 }
 
-/// The range around 1 in which the number stays unchanged, including both ends.
+/// The inclusive range around 1 within which the replica count stays unchanged.
 #[derive(Debug, Clone, Copy)]
 pub struct Tolerance {
     below: f64,

@@ -1,6 +1,6 @@
-//! Converts between a decision and its replicated form, which contains only whole numbers.
+//! Converts between a decision and its replicated form, which contains only integers.
 //!
-//! Invariant: the text of a record equals that of its decision.
+//! Invariant: a record renders as the same text as its decision.
 
 use skein_master_state::scaling_decision::{DecisionRecord, ForecastRecord, ProposalRecord};
 

@@ -1,9 +1,9 @@
 //! Forecasts the demand of one service, minute by minute.
 //!
-//! Demand is measured in instances at the current target. When the target changes, the history is converted. Means of
-//! five minutes are replicated, so that a new leader continues with them.
-//! Invariant: models learn between decisions. A decision uses the latest forecast.
-//! Deliberately not here: the models (`forecast`).
+//! Demand is measured in instances at the current target, and the history is rescaled when the target changes.
+//! Five-minute averages are replicated so that a new leader can resume from them. See `forecast` for the models.
+//!
+//! Invariant: models are trained between decisions, and a decision uses the latest forecast.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

@@ -83,7 +83,7 @@ pub struct Foreseen {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     Ready,
-    /// Its usage says nothing about the load.
+    /// Its usage does not reflect the load.
     Unready,
     /// There is no measurement.
     Missing,

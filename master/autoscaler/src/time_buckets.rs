@@ -1,4 +1,4 @@
-//! Intervals of time with numbers, and the average need in an interval.
+//! Numbered time intervals, and the average demand in an interval.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Averages the CPU and memory usage of instances over the last seconds.
+//! Averages the CPU and memory usage of instances over the last few seconds.
 //!
-//! Invariant: a sample counts from the time when the leader received it, so the clocks of nodes have no influence. A
-//! sample that is not renewed becomes unknown. A slot counts once, even while its next instance starts beside it. Usage
-//! before an instance was ready for the first time is the cost of starting, not load, and is left out.
+//! Invariant: a sample is timestamped when the leader receives it, so node clocks have no effect. A sample that is not
+//! refreshed becomes unknown. A slot counts once, even while a replacement starts alongside its instance. Usage before
+//! an instance first became ready is startup cost rather than load, and is ignored.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,6 +1,6 @@
-//! The work of the autoscaler between decisions: it updates forecasts, records demand, and requests new forecasters.
+//! The autoscaler's work between decisions: updating forecasts, recording demand, and requesting new forecasters.
 //!
-//! Deliberately not here: building a forecaster ([`Refit::run`]), which takes longer than a decision may take.
+//! Building a forecaster exceeds the time budget of a decision, so it runs separately ([`Refit::run`]).
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,9 +1,9 @@
-//! Forecasts for one horizon, and the choice of the models that are trusted.
+//! Forecasts for one horizon, and selects the models to trust.
 //!
-//! Invariant: models are evaluated only by forecasts whose time has come. Each strategy (a model, a margin above its
-//! forecast, and whether it follows surprises) has a simulated autoscaler (a "shadow"). The strategies with the best
-//! shadows are used. None is used unless its shadow did better than the one that follows the current demand ("as now"),
-//! with only slightly more instances and changes.
+//! Invariant: a forecast counts toward a model's evaluation only once its target time has been reached. Each strategy
+//! (a model, a margin above its forecast, and whether it reacts to unexpected demand) has a simulated autoscaler,
+//! called a shadow. The strategies with the best shadows are used, but only if their shadow outperformed the one that
+//! follows the current demand ("as now") while needing only slightly more instances and scaling changes.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -1,7 +1,7 @@
-//! The forecast models, and the samples that they use.
+//! The forecast models and their samples.
 //!
-//! Invariant: models use only existing samples. Memory is bounded by slightly more than a week of samples, whatever the
-//! number of horizons.
+//! Invariant: models use only samples that exist. Slightly more than a week of samples is kept in memory, regardless of
+//! the number of horizons.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Predicts the change of the demand from its last changes and from those of earlier seasons.
+//! Predicts the change in demand from its recent changes and from the changes in earlier seasons.
 //!
-//! Invariant: it learns sample by sample from forecasts whose time has come (recursive least squares with forgetting).
-//! All its numbers stay finite.
+//! Invariant: the model learns one sample at a time, from forecasts whose target time has been reached (recursive least
+//! squares with a forgetting factor). All of its values stay finite.
 
 use super::model::{DAY, HOUR, Samples, WEEK};
 

@@ -1,9 +1,9 @@
-//! Simulates an autoscaler that follows one forecast strategy. It measures the provided capacity, the missing capacity,
-//! and the number of changes.
+//! Simulates an autoscaler that follows one forecast strategy, and measures the capacity it provides, its shortfall,
+//! and the number of scaling changes.
 //!
-//! Invariant: all simulations use the default tolerance and a window of five steps for shrinking, whatever the policy
-//! says, so that their results can be compared. An instance becomes available at the time that the forecast was made
-//! for, like a real one that was requested with it.
+//! Invariant: all simulations use the default tolerance and a five-step scale-down window, regardless of the policy, so
+//! that their results are comparable. An instance becomes available at the forecast's target time, as a real instance
+//! would.
 
 use super::super::quantity;
 

@@ -1,4 +1,4 @@
-//! Tests forecasts of demands with and without seasons.
+//! Tests forecasts of seasonal and non-seasonal demand.
 
 use super::*;
 

@@ -1,10 +1,11 @@
-//! Known decisions of other autoscalers, named like the public tests of Kubernetes' horizontal autoscaler
-//! (`replica_calculator_test`, `horizontal_test`) and of Knative's (`autoscaler_test`).
+//! Reference decisions of other autoscalers, named after the public tests of the Kubernetes Horizontal Pod Autoscaler
+//! (`replica_calculator_test`, `horizontal_test`) and of Knative's autoscaler (`autoscaler_test`).
 //!
-//! 53 cases, each with its own numbers: 12 of usage, 9 of averages and totals, 8 of bounds, 5 of windows, 8 of rates, 7
-//! of bursts, and 4 (plus 3 of our own) of how an instance is counted. None is left out. Two settings of the originals
-//! are expressed differently here. A revision that cannot be reached may shrink at any rate (`DecreaseNonReachable`:
-//! 100 %). Knative's rates apply to a single step, so earlier changes are removed before each step.
+//! There are 53 cases, each with its own numbers: 12 for usage, 9 for averages and totals, 8 for bounds, 5 for windows,
+//! 8 for rates, 7 for bursts, and 4 (plus 3 of our own) for how an instance is counted. None is omitted. Two of the
+//! original settings are expressed differently here. An unreachable revision may scale down at any rate
+//! (`DecreaseNonReachable`: 100 %). Knative's rates apply to a single step, so earlier changes are cleared before each
+//! step.
 
 use super::*;
 
