@@ -1,8 +1,8 @@
 //! Encrypts the blocks of a backup.
 //!
-//! Invariant: each file has a key of its own, derived from the cluster key and a random salt, and each block a number, so
-//! no nonce can repeat. The header and the end of the file are authenticated with the blocks: a block cannot be moved,
-//! left out or put into another file.
+//! Invariant: a nonce is never reused, because each file has its own key, derived from the cluster key and a random
+//! salt, and each block has a sequence number. The header and the end of the file are authenticated together with the
+//! blocks, so a block cannot be reordered, dropped or moved to another file.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use skein_security::ClusterKey;
@@ -23,8 +23,8 @@ impl FileKey {
         Self(cluster.derive(PURPOSE, salt.as_bytes()))
     }
 
-    /// Like [`FileKey::of`], for a file that may be older than the cluster key. `id`: the beginning of the pin of the key that
-    /// the cluster had, from the header of the file.
+    /// Like [`FileKey::of`], for a file that may predate the current cluster key. `id` comes from the file's header: it
+    /// is a prefix of the pin of the cluster key at that time.
     #[must_use]
     pub fn of_file(cluster: &ClusterKey, id: &str, salt: &str) -> Self {
         Self(cluster.derive_as(id, PURPOSE, salt.as_bytes()))

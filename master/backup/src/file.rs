@@ -1,13 +1,13 @@
-//! The format of a backup file. Its first two lines are text, so that `head -2` tells what it is.
+//! The backup file format. The first two lines are plain text, so `head -2` identifies a file.
 //!
-//! Invariant: [`Backup::open`] reads the whole file and compares its checksum before anything in it is used.
-//! Deliberately not here: whether the state is valid (`skein_master_state::invariant`).
+//! Invariant: [`Backup::open`] reads the whole file and verifies its checksum before any of its content is used. See
+//! `skein_master_state::invariant` for validation of the state itself.
 //!
 //! ```text
 //! skein backup 1
 //! {"cluster": ..., "revision": ..., ...}                                 Header
-//! blocks:  is the last u8 | length u32 | MessagePack of ClusterState, cut anywhere, encrypted if there is a cluster key
-//! end:     SHA-256 of everything before
+//! blocks:  is last u8 | length u32 | MessagePack of ClusterState, split anywhere, encrypted if there is a cluster key
+//! end:     SHA-256 of all preceding bytes
 //! ```
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
@@ -26,7 +26,7 @@ const LONGEST_NAME: usize = 64;
 const LONGEST_HEADER: usize = 1 << 20;
 const BLOCK: usize = 1 << 18;
 
-/// What a backup file says about itself. It is not encrypted.
+/// The unencrypted metadata of a backup file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Header {
@@ -47,8 +47,8 @@ pub struct Header {
 }
 
 impl Header {
-    /// Returns a name for the file in a place that several masters and clusters share. No two backups have the same name,
-    /// and those of one cluster sort by time.
+    /// Returns a file name for a location that several masters and clusters share. Names are unique, and a cluster's
+    /// backups sort by time.
     #[must_use]
     pub fn file_name(&self) -> String {
         let cluster = self.cluster.map(|id| id.to_string()).unwrap_or_default();
@@ -69,7 +69,7 @@ pub struct Master {
 /// How the key of the file follows from the cluster key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
-    /// The beginning of the cluster key's pin, so that people find the right key.
+    /// A prefix of the cluster key's pin, so that an operator can identify the right key.
     pub cluster_key: String,
     pub salt: String,
 }
@@ -152,10 +152,10 @@ pub struct Backup<R> {
 }
 
 impl<R: Read + Seek> Backup<R> {
-    /// Reads the whole file, and compares its checksum.
+    /// Reads the whole file and verifies its checksum.
     ///
     /// # Errors
-    /// When it is no backup, or damaged.
+    /// The file is not a backup, or is corrupt.
     pub fn open(input: R) -> Result<Self, BackupError> {
         let mut source = Hashed::new(BufReader::new(input));
         let (header, text) = read_lines(&mut source)?;

@@ -1,7 +1,7 @@
-//! Backups of the replicated state: the format of their files, and how long they are kept.
+//! Backups of the replicated state: the file format and the retention policy.
 //!
-//! Invariant: a file that was cut, changed or encrypted with another key is refused, never read in part.
-//! Deliberately not here: files and clocks, which belong to the callers (`master`, `cli`).
+//! Invariant: a file that is truncated, modified or encrypted with another key is rejected, never partially read. File
+//! access and clocks are left to the callers (`master`, `cli`).
 
 mod cipher;
 pub mod file;

@@ -1,21 +1,21 @@
-//! Chooses which scheduled backups are deleted.
+//! Selects the scheduled backups to delete.
 //!
-//! Invariant: the newest backup is always kept, and so are the last [`NEWEST`] ones, whatever the schedule is.
+//! Invariant: the latest backup is always kept, as are the last [`NEWEST`] backups, regardless of the schedule.
 
 use std::collections::BTreeSet;
 
 use skein_common::Timestamp;
 
-/// Number of newest backups that are kept.
+/// Number of most recent backups to keep.
 pub const NEWEST: usize = 7;
-/// Number of days of which the newest backup is kept. Days without a backup do not count.
+/// Number of days for which the day's latest backup is kept. Days without a backup do not count.
 pub const DAYS: usize = 7;
-/// Number of weeks of which the newest backup is kept.
+/// Number of weeks for which the week's latest backup is kept.
 pub const WEEKS: usize = 4;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Returns the times of the backups that are no longer needed. Days and weeks are those of UTC.
+/// Returns the times of the backups that are no longer needed. Days and weeks are in UTC.
 #[must_use]
 pub fn expired(times: impl IntoIterator<Item = Timestamp>) -> BTreeSet<Timestamp> {
     let times: BTreeSet<Timestamp> = times.into_iter().collect();
