@@ -1,9 +1,10 @@
 //! Evaluates alert rules over the recorded metrics and decides which notifications are due.
 //!
-//! Invariant: alerts, notifications and silences are replicated ([`skein_master_state::alerts`]), metrics are
-//! not. A new leader therefore neither forgets an alert nor notifies it twice. Results are values; the
-//! `master` crate proposes and delivers them.
-//! Deliberately not here: clocks and HTTP (`controllers/alerts` and `notify` in the `master` crate).
+//! Invariant: alerts, notifications and silences are replicated ([`skein_master_state::alerts`]); metrics are not. A
+//! new leader therefore neither loses an alert nor sends its notification twice.
+//!
+//! Results are plain values. See `controllers/alerts` and `notify` in the `master` crate for how they are proposed and
+//! delivered.
 
 mod default_rules;
 mod evaluation;
@@ -24,7 +25,7 @@ pub use self::{
     silences::{Mute, is_silenced, mutes},
 };
 
-/// The alert that every master sends by itself while it knows no leader, because no rules are evaluated then.
+/// The alert that each master sends on its own while it sees no leader, because rules are not evaluated without one.
 pub const NO_LEADER: &str = "NoLeader";
 /// Maximum number of alerts from one rule. More are caused by a mistake in its expression.
 pub const MAX_ALERTS_OF_RULE: usize = 500;

@@ -1,7 +1,7 @@
-//! Collects the measurements that agents took before this master became the leader, until they are recorded.
+//! Buffers the measurements that agents took before this master became the leader, until they are recorded.
 //!
-//! Invariant: the measurements of all nodes are put into the same time slots, so that sums over nodes are correct. The
-//! size is bounded. Times that this master has recorded itself are left out.
+//! Invariant: measurements from all nodes are aligned to the same time slots, so that sums across nodes are correct.
+//! The buffer is bounded. Times that this master has already recorded are skipped.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -47,7 +47,7 @@ impl Backfill {
         }
     }
 
-    /// Passes on the measurements of each slot before `began`, oldest first. At that time this master began to record.
+    /// Emits the measurements of each slot before `began`, oldest first. `began` is when this master started recording.
     pub fn record(
         self,
         state: &ClusterState,

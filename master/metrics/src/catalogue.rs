@@ -1,10 +1,10 @@
-//! Computes all metrics of the masters, as a pure function.
+//! Computes all metrics that the masters export, as a pure function.
 //!
-//! Invariant: the name of every sample is in [`MASTERS`] (a test), and so is every name in the documentation, the
-//! dashboard and the default rules. Metrics have the names of kube-state-metrics where the meaning is the same, and
-//! otherwise names that begin with `skein_`. Metrics of the cluster are computed only by the leader. Each master adds
-//! metrics about itself.
-//! Deliberately not here: the metrics that agents serve themselves (`metrics` in `agent`).
+//! Invariant: every sample's name is in [`MASTERS`] (checked by a test), as is every name in the documentation, the
+//! dashboard and the default rules. A metric uses the kube-state-metrics name if it has the same meaning, and the
+//! prefix `skein_` otherwise. Only the leader computes cluster metrics. Each master adds metrics about itself.
+//!
+//! See `metrics` in the `agent` crate for the metrics that agents export.
 
 mod alerts;
 mod certificate;
@@ -51,7 +51,7 @@ pub struct ClusterFacts<'a> {
     pub load: &'a LoadSums,
     /// Nodes with a session.
     pub sessions: &'a BTreeSet<NodeId>,
-    /// Nodes that are not given up because too many nodes are late at once.
+    /// Nodes that are not marked as down because too many nodes are late at the same time.
     pub held: &'a BTreeSet<NodeId>,
     pub tally: &'a InstanceCounters,
     pub planner: &'a Timing,
@@ -77,7 +77,7 @@ pub struct BackupFacts {
     pub last: Option<Timestamp>,
     /// When the last good one will be too old.
     pub overdue_at: Option<Timestamp>,
-    /// Whether the newest one could not be restored in the last test.
+    /// Whether the latest backup failed the last restore test.
     pub restore_failed: Option<bool>,
 }
 
@@ -109,7 +109,7 @@ pub struct MemberFacts {
     pub is_voter: bool,
     /// The last position that is known to be in the member's log. Only the leader knows this of other members.
     pub matched: Option<u64>,
-    /// Its state differed from that of the majority at the last comparison. Only the leader knows this.
+    /// Its state differed from the majority's at the last comparison. Only the leader knows this.
     pub state_differs: bool,
 }
 
@@ -146,7 +146,7 @@ impl Samples {
         self.put(name, labels, f64::from(u8::from(value)));
     }
 
-    /// `names`: those of the quantiles, the sum and the count.
+    /// `names` are the metric names for the quantiles, the sum and the count.
     pub(super) fn timing(&mut self, names: [&'static str; 3], labels: &Labels, timing: &Timing) {
         for part in QUANTILES {
             if let Some(value) = timing.lately.quantile(part) {

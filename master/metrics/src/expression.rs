@@ -1,8 +1,8 @@
-//! The expression language of alert rules and queries: a subset of PromQL with the same meaning.
+//! The expression language for alert rules and queries: a subset of PromQL with the same semantics.
 //!
-//! Invariant: an expression that parses is well typed and can be evaluated. The work is bounded by the series that it
-//! reads. Anything else is refused with its line and column.
-//! Deliberately not here: subqueries, `@`, histograms, functions that format or sort.
+//! Invariant: an expression that parses is well typed and can be evaluated, at a cost bounded by the series that it
+//! reads. Any other input is rejected with a line and column. Subqueries, `@`, histograms, and formatting and sorting
+//! functions are not supported.
 
 mod combine;
 mod eval;
@@ -33,7 +33,7 @@ pub struct Expression {
     root: Node,
 }
 
-/// Why a text is not an expression.
+/// Why a string is not a valid expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]
 pub struct ParseError {

@@ -1,7 +1,7 @@
-//! Counts restarts and failures of the instances of each service since this leader began.
+//! Counts instance restarts and failures per service since this master became the leader.
 //!
-//! Invariant: a counter only grows, even when the records of instances are deleted. Restarts and failures before the
-//! first call do not count.
+//! Invariant: counters are monotonic, even when instance records are deleted. Restarts and failures before the first
+//! call are not counted.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use skein_master_state::ClusterState;
 pub struct Counters {
     /// Attempts after the first one of an instance.
     pub restarts: u64,
-    /// Instances that failed for good.
+    /// Instances that failed permanently.
     pub failures: u64,
 }
 

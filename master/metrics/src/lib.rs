@@ -1,8 +1,9 @@
-//! Time series of the cluster, expressions over them, and the rules that turn them into alerts.
+//! The cluster's time series, expressions over them, and the rules that turn them into alerts.
 //!
-//! Invariant: no clock, no randomness, no map with random order, no I/O. Samples and `now` are arguments.
-//! Deliberately not here: replicated alerts (`skein-master-state`), the delivery of notifications and the `/metrics`
-//! endpoint (the `master` crate).
+//! Invariant: no clocks, randomness, unordered maps or I/O. Samples and `now` are arguments.
+//!
+//! See `skein-master-state` for the replicated alerts, and the `master` crate for notification delivery and the
+//! `/metrics` endpoint.
 
 pub mod alerting;
 pub mod backfill;

@@ -1,8 +1,9 @@
-//! Evaluates an expression at regular times over a range, for `skein metrics query` and the small charts in tables.
+//! Range queries: evaluates an expression at regular intervals, for `skein metrics query` and the sparklines in tables.
 //!
-//! Invariant: bounded. The cost is estimated before any data is read. A result that is too long is cut, and says so.
-//! The store is locked only while series are copied from it.
-//! Deliberately not here: the expression language (`expression`).
+//! Invariant: the cost is bounded, and is estimated before any data is read. An oversized result is truncated and
+//! marked as such. The store is locked only while series are copied out of it.
+//!
+//! See `expression` for the query language.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,7 +22,7 @@ const MAX_TOLD: usize = 400_000;
 /// The size of a series' labels, counted in values.
 const LABELS_COST: usize = 25;
 
-/// The times of evaluation: the newest recording, and earlier times at a regular distance.
+/// The evaluation times: the latest recording, and earlier times at regular intervals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moments {
     pub count: usize,
@@ -58,7 +59,7 @@ pub enum QueryError {
 }
 
 impl Moments {
-    /// Only the newest recording.
+    /// Only the latest recording.
     pub const NOW: Self = Self { count: 1, step: RECORD_EVERY };
 
     /// As many times as fit into the range. They are not closer together than recordings.

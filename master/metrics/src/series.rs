@@ -1,11 +1,12 @@
-//! The recent time series of the cluster, in the leader's memory. Alert rules are evaluated over them, and `/metrics`
-//! and `skein metrics query` show them.
+//! The cluster's recent time series, held in the leader's memory. Alert rules are evaluated over them, and `/metrics`
+//! and `skein metrics query` expose them.
 //!
-//! Invariant: the size is bounded, whatever is recorded. When there is no room for all series, those of single
-//! instances are removed before those of services, nodes and the cluster, so that alerts on services keep their data.
-//! Constant values take no extra space, because a series is stored as runs of equal values. Nothing here is replicated.
-//! A new leader begins with the measurements of the last minutes that agents send it.
-//! Deliberately not here: the list of metrics (`catalogue`), clocks, expressions (`expression`).
+//! Nothing here is replicated. A new leader starts with the last few minutes of measurements, which the agents send it.
+//! See `catalogue` for the list of metrics and `expression` for queries.
+//!
+//! Invariant: memory use is bounded, regardless of what is recorded. When the store is full, per-instance series are
+//! evicted before service, node and cluster series, so that service alerts keep their data. Series are run-length
+//! encoded, so constant values take no extra space.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,8 +18,8 @@ pub use skein_common::metric::{Kind, Labels, MatchOp, Matcher, ParseSelectorErro
 
 /// Time between two recordings.
 pub const RECORD_EVERY: Duration = Duration::from_secs(15);
-/// A series no longer exists when its newest point is this much older than the newest recording, so that three
-/// recordings did not contain it.
+/// A series is stale when its latest point is this much older than the latest recording, which means that it was absent
+/// from three recordings.
 pub const STALE_AFTER: Duration = Duration::from_secs(45);
 /// Only series of single instances have this label. There are many of them, so they are kept for a shorter time.
 pub const INSTANCE_LABEL: &str = "instance_id";
@@ -132,7 +133,7 @@ impl SeriesStore {
         }
     }
 
-    /// Records the samples of one time. A time before the newest recording fills a gap in the past.
+    /// Records the samples for one timestamp. A timestamp before the latest recording backfills a gap.
     pub fn record(&mut self, at: Timestamp, samples: impl IntoIterator<Item = Sample>) {
         // Leaves room for the earlier measurements that agents send.
         let origin = *self.origin.get_or_insert(at - self.limits.keep);
@@ -192,7 +193,7 @@ impl SeriesStore {
         self.runs += runs.len() - before;
     }
 
-    /// Removes all matching series, for example those of deleted objects.
+    /// Removes all matching series, for example the series of deleted objects.
     pub fn forget(&mut self, selector: &Selector) {
         self.retain(|name, labels, _| !selector.selects(name, labels));
     }
@@ -244,7 +245,7 @@ impl SeriesStore {
         self.dropped.runs += u64::try_from(before - self.runs).unwrap_or(u64::MAX);
     }
 
-    /// The matching series that still exist, with their points since `from`. Series without such points are left out.
+    /// The matching series that are not stale, with their points since `from`. Series without such points are omitted.
     #[must_use]
     pub fn select(&self, selector: &Selector, from: Timestamp) -> Vec<Series> {
         let stale = self.newest - STALE_AFTER;
@@ -282,7 +283,7 @@ impl SeriesStore {
         of_names.map(|(_, all)| all.keys().filter(|labels| selector.selects_labels(labels)).count()).sum()
     }
 
-    /// Time of the newest recording; zero before the first.
+    /// Time of the latest recording; zero before the first.
     #[must_use]
     pub const fn newest(&self) -> Timestamp {
         self.newest

@@ -1,9 +1,10 @@
 //! The default alert rules, which are active without configuration.
 //!
-//! A user's rule with the same name replaces a default rule, and `disabled` switches one off.
-//! Invariant: every rule parses, and every metric that it reads is in the catalogue (tests).
-//! Deliberately not here: the alert for a cluster without a leader. No master evaluates rules then, so each master
-//! sends it itself (`notify/leaderless` in the `master` crate).
+//! A user-defined rule with the same name overrides a default rule, and `disabled` turns one off. The alert for a
+//! leaderless cluster is not a rule, because rules are evaluated only by a leader. Each master sends that alert itself
+//! (see `notify/leaderless` in the `master` crate).
+//!
+//! Invariant: every rule parses and reads only metrics that are in the catalogue. Tests check both.
 
 use std::time::Duration;
 

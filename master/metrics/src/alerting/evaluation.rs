@@ -1,8 +1,10 @@
-//! Evaluates the rules and decides which alerts become pending, fire or end.
+//! Evaluates the rules and decides which alerts become pending, fire or resolve.
 //!
-//! `for` and `keep_firing_for` have the same meaning as in Prometheus. Their times are stored in the replicated alerts.
-//! Invariant: a rule that cannot be evaluated changes none of its alerts. While a new leader is still missing metrics,
-//! their absence neither ends a firing alert nor makes one fire.
+//! `for` and `keep_firing_for` have the same meaning as in Prometheus. Their timestamps are stored in the replicated
+//! alerts.
+//!
+//! Invariant: a rule that cannot be evaluated leaves its alerts unchanged. While a new leader is still missing metrics,
+//! their absence neither resolves a firing alert nor causes one to fire.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

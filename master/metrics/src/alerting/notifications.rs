@@ -1,10 +1,11 @@
-//! Decides which receiver must be notified of which alerts now, from the routes and the log of notifications.
+//! Uses the routes and the notification log to decide which receivers must be notified of which alerts.
 //!
-//! A notification is logged before it is sent ([`Notice::intent`]) and afterwards. If the leader fails in
-//! between, the next one sends it again: receivers can see duplicates, but never miss an alert or its end.
-//! Invariant: a notification has news for its receiver, or is due to be repeated. Silenced and inhibited
-//! alerts cause none, but their end is sent to every receiver that was notified of them. An Alertmanager
-//! forgets alerts, so it gets all of them again until they end.
+//! A notification is logged both before it is sent ([`Notice::intent`]) and afterwards. If the leader fails in between,
+//! the next leader resends it. Receivers may therefore see duplicates, but never miss an alert or its resolution.
+//!
+//! Invariant: a notification is sent only if it contains a change for its receiver or its repeat interval has elapsed.
+//! Silenced and inhibited alerts do not trigger notifications, but their resolution is sent to every receiver that was
+//! notified of them. Alertmanager expires alerts, so all of them are resent to it until they resolve.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,10 +24,10 @@ use skein_master_state::alerts::{Alerts, Sent};
 
 use super::{mutes, silences::Matchers};
 
-/// An Alertmanager considers an alert resolved when it is not repeated within this time. Each alert is sent with an end
-/// time this far in the future.
+/// Alertmanager considers an alert resolved if it is not resent within this time. Each alert is sent with an end time
+/// this far in the future.
 pub const ALERTMANAGER_FORGETS: Duration = Duration::from_mins(5);
-/// Alerts are therefore repeated at this interval, as Prometheus does.
+/// Alerts are therefore resent at this interval, as Prometheus does.
 pub const ALERTMANAGER_REPEAT: Duration = Duration::from_mins(1);
 
 /// A notification that must be sent to a receiver.
@@ -59,8 +60,8 @@ impl Notice {
         Self { group, receiver: Arc::new(receiver), alerts, is_repeat: false, before, after }
     }
 
-    /// The log entry to write before sending. Until the result is known, the receiver may or may not have the news.
-    /// `None` = the log already says so, or the notification contains no news.
+    /// The log entry to write before sending. Until the result is known, the receiver may or may not have received the
+    /// change. `None` = the log already records this, or the notification contains no change.
     #[must_use]
     pub fn intent(&self) -> Option<Sent> {
         let NotifiedState { at, firing, unsure } = &self.before;
@@ -119,7 +120,7 @@ struct Group {
 }
 
 /// Returns the notifications that are due at `now`, and the log entries that are no longer needed. `repeated` holds the
-/// last times of repeated notifications that are not in the log.
+/// time of each group's last repeat notification that is not in the log.
 #[must_use]
 pub fn notices(
     alerts: &Alerts,

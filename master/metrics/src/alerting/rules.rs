@@ -18,7 +18,7 @@ pub struct Rule {
     pub is_default: bool,
 }
 
-/// All active rules, beginning with the default ones.
+/// All active rules, with the default rules first.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct RuleSet {
     pub rules: Vec<Rule>,

@@ -1,4 +1,4 @@
-//! Decides which alerts cause no notifications because of silences or inhibition.
+//! Decides which alerts are suppressed by silences or inhibition.
 
 use std::collections::BTreeMap;
 

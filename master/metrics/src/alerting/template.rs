@@ -1,7 +1,6 @@
-//! Fills in `{{ $labels.x }}` and `{{ $value }}` in labels and annotations.
+//! Expands `{{ $labels.x }}` and `{{ $value }}` in labels and annotations. This is not a full template language.
 //!
-//! Invariant: a checked text can always be filled in. A missing label becomes empty text.
-//! Deliberately not here: a full template language.
+//! Invariant: expanding a validated template never fails. A missing label expands to an empty string.
 
 use std::fmt::Write as _;
 
@@ -24,7 +23,7 @@ enum Form {
     Duration,
 }
 
-/// The error in a text; `None` when it is valid.
+/// The error in a template; `None` if it is valid.
 pub(super) fn wrong(text: &str) -> Option<String> {
     parts(text).err()
 }

@@ -1,4 +1,4 @@
-//! Simulates metrics, passes of the controller, receivers, and changes of the leader.
+//! Simulates metrics, controller passes, receivers and leader changes.
 
 mod chaos;
 mod stories;

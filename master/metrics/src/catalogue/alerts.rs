@@ -1,4 +1,4 @@
-//! Metrics of alerting itself, so that alerts can report failed notifications.
+//! Metrics about alerting itself, so that rules can alert on failed notifications.
 
 use skein_common::{
     alert::{ALERT_NAME, AlertPhase, SEVERITY},

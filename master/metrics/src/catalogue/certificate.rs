@@ -1,7 +1,7 @@
-//! Computes when the certificates of routes expire.
+//! Computes the expiry times of route certificates.
 //!
-//! Invariant: any content of a config is accepted. Without a certificate it gives no metric.
-//! Deliberately not here: whether a certificate is valid, which the balancers check.
+//! Invariant: a config may contain anything. If it does not contain a certificate, it yields no metric. Certificates
+//! are validated by the balancers, not here.
 
 use skein_common::{Timestamp, metric::Labels};
 

@@ -1,4 +1,4 @@
-//! Metrics of single instances: their number in each phase, and their resource usage.
+//! Instance metrics: the number of instances in each phase, and per-instance resource usage.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The same metrics under the names of kube-state-metrics. A replicated service is shown as a deployment, a global one
-//! as a daemon set, a stack as a namespace, and an instance as a pod with one container.
+//! The same metrics under their kube-state-metrics names. A replicated service appears as a Deployment, a global
+//! service as a DaemonSet, a stack as a namespace, and an instance as a pod with one container.
 
 use skein_common::{
     instance::{Instance, Phase},

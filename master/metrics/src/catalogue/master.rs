@@ -1,4 +1,4 @@
-//! Metrics of the control plane: those of every master, and those of the leader only.
+//! Control plane metrics: per-master metrics and leader-only metrics.
 
 use skein_common::metric::Labels;
 

@@ -1,4 +1,4 @@
-//! Metrics of nodes and of the cluster as a whole.
+//! Node metrics and cluster-wide metrics.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Metrics of pools: their number of nodes, and the failures of their providers.
+//! Pool metrics: node counts and provider failures.
 
 use skein_common::{metric::Labels, pool::PoolPhase};
 

@@ -1,4 +1,4 @@
-//! Metrics of services: desired and existing instances, resource usage, and load.
+//! Service metrics: desired and actual instances, resource usage, and load.
 
 use std::collections::BTreeMap;
 

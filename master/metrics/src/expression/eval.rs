@@ -21,7 +21,7 @@ pub trait Source {
     /// The matching series with their points in (`from`, `to`]. `is_now`: only series that still exist.
     fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series>;
 
-    /// Maximum age of the newest point of a series that still exists.
+    /// Maximum age of a series' latest point for the series to count as current.
     fn lookback(&self) -> Duration {
         STALE_AFTER
     }

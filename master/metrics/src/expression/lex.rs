@@ -1,4 +1,4 @@
-//! Splits a text into tokens with their positions.
+//! Splits an expression into tokens with their positions.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const SYMBOLS: [&str; 21] = [
     ">",
 ];
 
-/// The tokens of a text. The last one is [`Token::End`].
+/// Tokenizes a string. The last token is [`Token::End`].
 pub(super) fn lex(text: &str) -> Result<Vec<Placed>, ParseError> {
     let mut reader = Reader { rest: text, line: 1, column: 1 };
     let mut tokens = Vec::new();

@@ -1,4 +1,4 @@
-//! Functions over the points of one series, with the rules of Prometheus, including extrapolation.
+//! Functions over the points of one series. They follow Prometheus semantics, including extrapolation.
 
 use std::time::Duration;
 

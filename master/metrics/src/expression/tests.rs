@@ -1,4 +1,4 @@
-//! Table tests: expressions with their results over a few series, and invalid texts with their error positions.
+//! Table tests: expressions with their results over a few series, and invalid expressions with their error positions.
 
 use std::time::Duration;
 

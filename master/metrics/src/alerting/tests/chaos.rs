@@ -1,8 +1,8 @@
-//! Randomised tests: metrics rise and fall, receivers refuse notifications or do not answer, and leaders fail between
+//! Randomized tests: metrics rise and fall, receivers reject notifications or do not respond, and leaders fail between
 //! any two steps.
 //!
-//! Invariant: a receiver is notified of each beginning and each end, in order and once, whatever happens to the leader.
-//! Only a notification with an unknown result may be repeated once.
+//! Invariant: a receiver is notified once, and in order, each time an alert fires or resolves, regardless of leader
+//! failures. Only a notification with an unknown outcome may be resent, once.
 
 use std::collections::BTreeSet;
 

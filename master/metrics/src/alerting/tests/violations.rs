@@ -1,4 +1,4 @@
-//! Invalid configurations, each with the path of the field that is wrong.
+//! Invalid configurations, each with the path of the invalid field.
 
 use std::collections::BTreeMap;
 
