@@ -1,7 +1,6 @@
 //! The masters' source of time and randomness. All other code takes both as arguments.
 //!
-//! Invariant: [`now`] is the wall clock, for timestamps that people read. Timeouts use `Instant`, which never steps
-//! back.
+//! Invariant: [`now`] is the wall clock, for human-readable timestamps. Timeouts use `Instant`, which is monotonic.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -32,11 +31,11 @@ const JUST_STARTED: Duration = Duration::from_secs(60);
 /// It advances with this machine's monotonic clock and is kept within the median of the masters' wall clocks
 /// ([`middle`]), with two exceptions:
 /// - If the wall clocks suddenly jump ahead, they are ignored for a minute.
-/// - If the newest applied command is ahead of the wall clocks, time advances from there at nine tenths of its speed
+/// - If the latest applied command is ahead of the wall clocks, time advances from there at nine tenths of its speed
 ///   until they have caught up. It neither steps back nor stops, so timeouts still expire and rates are nearly correct.
 ///
-/// A master that has just started knows only its own clock, which may be the wrong one. It decides again whenever it learns
-/// another one.
+/// A master that has just started knows only its own clock, which may be the wrong one. It reevaluates the time
+/// whenever it learns another master's clock.
 #[derive(Debug, Default)]
 pub struct ClusterClock(Mutex<Reading>);
 
@@ -105,7 +104,7 @@ impl Reading {
 }
 
 impl ClusterClock {
-    /// `applied` is the time of the newest applied command, `others` the known clocks of the other masters.
+    /// `applied` is the time of the latest applied command, and `others` are the known clocks of the other masters.
     #[must_use]
     pub fn now(&self, applied: Timestamp, others: &[Timestamp]) -> Timestamp {
         self.at(applied, now(), others, Instant::now())

@@ -1,9 +1,9 @@
-//! Replicates the cluster's state among the masters with Raft: the log, snapshots, elections, membership, and the
-//! cluster's time. [`store::Store`] is the interface for the rest of the master.
+//! Replicates the cluster state among the masters with Raft: the log, snapshots, elections, membership, and cluster
+//! time. [`store::Store`] is the interface for the rest of the master.
 //!
-//! Invariant: no other crate of the product depends on openraft.
-//! Deliberately not here: what a command does (`master/state`), access checks, and the server of the cluster port
-//! (`master`).
+//! Invariant: no other production crate depends on openraft.
+//!
+//! See `master/state` for what commands do, and `master` for access checks and the server on the cluster port.
 
 pub mod clock;
 pub mod meter;

@@ -1,7 +1,7 @@
-//! Metrics of this master's own work: durations and commands.
+//! Metrics about this master's own work: durations and commands.
 //!
-//! Invariant: recording is cheap enough for every call, and a reader never sees a half-updated value. Quantiles cover
-//! only the last minute, so that old values do not hide the present ones.
+//! Invariant: recording is cheap enough to do on every call, and a reader never sees a partially updated value.
+//! Quantiles cover only the last minute, so that old values do not mask current ones.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,6 @@
-//! Consensus: the types that openraft is instantiated with. Nothing here makes decisions.
+//! The types that openraft is instantiated with. Nothing here makes decisions.
 //!
-//! Invariant: the disk format and the wire format are our own (`raft/codec.rs`), not openraft's.
-//! Deliberately not here: what a command does (`skein-master-state`), access checks (`master`).
+//! Invariant: Skein defines its own disk and wire formats (`raft/codec.rs`) and does not use openraft's.
 
 use std::{
     fmt,
@@ -78,7 +77,7 @@ pub struct MemberNode {
 /// Raft's number for the master with this name: FNV-1a of the name, never zero.
 ///
 /// It is derived from the name, so that every master computes the same initial membership without communication. Two
-/// names with the same number are refused wherever members are compared (`store/membership.rs`).
+/// names with the same number are rejected wherever members are compared (`store/membership.rs`).
 #[must_use]
 pub fn member_id(name: &str) -> u64 {
     fnv1a(name.as_bytes()).max(1)
@@ -93,7 +92,7 @@ pub fn fnv1a(bytes: &[u8]) -> u64 {
 /// Synchronised clocks of two machines differ by less than this.
 const MAX_AHEAD: Duration = Duration::from_secs(1);
 
-/// Why a command from a peer is refused.
+/// Why a command from a peer is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum FromPeerError {
     #[error(transparent)]
@@ -119,8 +118,8 @@ impl Proposal {
         Ok(Self { bytes: bytes.into(), command: Some(Arc::new(Mutex::new(Some(command)))) })
     }
 
-    /// Accepts bytes from a peer only if they are a command. A command whose time is ahead of `now` is refused, because
-    /// it would set the time of the whole cluster.
+    /// Accepts bytes from a peer only if they are a valid command. A command whose time is ahead of `now` is rejected,
+    /// because it would advance the time of the whole cluster.
     pub fn from_peer(bytes: Bytes, now: Timestamp) -> Result<Self, FromPeerError> {
         let command = Command::from_bytes(&bytes)?;
         if command.at > now + MAX_AHEAD {
@@ -220,7 +219,7 @@ pub struct Timing {
     pub keep_entries: u64,
     /// Bytes of entries between two snapshots, unless the snapshot itself is larger.
     pub snapshot_bytes: u64,
-    /// Bytes of the newest entries that are kept behind a snapshot, regardless of their number.
+    /// Bytes of the most recent entries that are kept behind a snapshot, regardless of their number.
     pub keep_bytes: u64,
 }
 
@@ -240,25 +239,25 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// How long a leader may go on without an answer from a quorum, and for how long a follower that heard from it
-    /// votes for no other member.
+    /// How long a leader may continue without a response from a quorum, and how long a follower withholds its vote from
+    /// other members after a message from the leader.
     #[must_use]
     pub const fn lease_ms(&self) -> u64 {
         self.election_max_ms / 2
     }
 
-    /// How long a follower may take to answer a heartbeat, which is the longest round trip between masters.
+    /// How long a follower may take to respond to a heartbeat. This is the maximum round-trip time between masters.
     #[must_use]
     pub fn heartbeat_patience_ms(&self) -> u64 {
         (self.election_min_ms.min(self.lease_ms()) / 2).max(self.heartbeat_ms)
     }
 
-    /// openraft's configuration. Its followers wait for the lease, which is its maximal election timeout, *and then*
+    /// openraft's configuration. Its followers wait for the lease, which is its maximum election timeout, *and then*
     /// for their election timeout. The configured values are therefore the sum of both.
     ///
-    /// openraft gives up a heartbeat when the next one is due. With the short interval used here, a leader behind a
-    /// slow link would never receive an answer. openraft is therefore given the heartbeat patience as its interval, and
-    /// `store/leadership.rs` triggers additional heartbeats in between.
+    /// openraft times out a heartbeat when the next one is due. With the short interval used here, a leader behind a
+    /// slow link would never receive a response. openraft is therefore given the heartbeat timeout
+    /// (`heartbeat_patience_ms`) as its interval, and `store/leadership.rs` triggers additional heartbeats in between.
     pub fn config(&self, cluster_name: String) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
         let config = openraft::Config {
             cluster_name,

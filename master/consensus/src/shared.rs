@@ -1,8 +1,8 @@
-//! A shared value into whose type the compiler does not look.
+//! A shared value whose type is hidden from the compiler's `Send` analysis, to reduce compile time.
 //!
-//! The compiler checks of every future that a task runs whether all types in it may go to another thread. It goes
-//! through a store and its consensus library anew for each function that holds one, which took most of the time in
-//! which the master was compiled. A [`Shared`] answers the question once, where it is created.
+//! For every spawned future, the compiler checks that all the types in it are `Send`. It walks the store and its
+//! consensus library again for each function that holds one, which used to dominate the master's compile time. With
+//! [`Shared`], the check happens once, where the value is created.
 
 use std::{fmt, ops::Deref, sync::Arc};
 

@@ -1,8 +1,9 @@
-//! The only interface to consensus: read the state, propose commands, follow changes, change the members.
+//! The only interface to consensus: read the state, propose commands, watch changes, and change the membership.
 //!
-//! Invariant: `snapshot` never blocks. `propose` and `linearize` always return within seconds, whatever the other
-//! masters do. "Not proposed" is returned only when that is certain.
-//! Deliberately not here: what a command does (`skein-master-state`), access checks (`master`).
+//! Invariant: `snapshot` never blocks. `propose` and `linearize` always return within seconds, regardless of what the
+//! other masters do. "Not proposed" is returned only when that is certain.
+//!
+//! See `skein-master-state` for what commands do and `master` for access checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -94,7 +95,7 @@ pub struct StoreOptions {
     pub log: LogOptions,
     /// How this master connects to the others.
     pub trust: Trust,
-    /// What this master tells the others about its version. Tests let it stand for an earlier one.
+    /// The version that this master advertises to its peers. Tests set it to simulate an earlier version.
     pub version: MasterVersion,
     /// How long all masters must have supported a new feature level before the cluster rises to it.
     pub upgrade_delay: Duration,
@@ -338,7 +339,7 @@ impl Store {
         self.0.published.state.load_full()
     }
 
-    /// A shared reference to the newest state, for tasks that read it often.
+    /// A shared reference to the latest state, for tasks that read it often.
     pub fn state(&self) -> Arc<ArcSwap<ClusterState>> {
         self.0.published.state.clone()
     }
@@ -401,7 +402,7 @@ impl Store {
         self.0.opened_at
     }
 
-    /// Leaves consensus and closes the files; the folder can then be opened again.
+    /// Shuts down consensus and closes the files, so that the directory can be reopened.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.0.stop.cancel();
@@ -424,7 +425,7 @@ impl Inner {
         Duration::from_millis(self.timing.lease_ms())
     }
 
-    /// Ends the process if consensus stopped without being asked to.
+    /// Terminates the process if consensus stopped unexpectedly.
     pub(crate) fn check(&self, fatal: &openraft::errors::Fatal<crate::raft::TypeConfig>) {
         if !matches!(fatal, openraft::errors::Fatal::Stopped) && !self.stop.is_cancelled() {
             self.fatal.call(&format!("consensus has failed: {fatal}"));

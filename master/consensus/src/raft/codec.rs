@@ -1,9 +1,10 @@
-//! Encodes and decodes everything that this master writes to its disk and sends to its peers.
+//! Encodes and decodes everything that this master writes to disk or sends to its peers.
 //!
-//! Invariant: everything is MessagePack with named fields, behind a header with magic, version, kind and CRC32C. An
-//! unknown version, kind or field value is an error and is never skipped. The types are our own, so a new version of
-//! openraft changes neither the disk format nor the wire format.
-//! Deliberately not here: the layout of records and segments (`log_store/segment.rs`).
+//! Invariant: every value is MessagePack with named fields, preceded by a header with a magic number, version, kind and
+//! CRC32C. An unknown version, kind or field value is an error and is never skipped. The types are Skein's own, so
+//! upgrading openraft changes neither the disk format nor the wire format.
+//!
+//! See `log_store/segment.rs` for the layout of records and segments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,7 +164,7 @@ impl From<Ballot> for Vote {
     }
 }
 
-/// The members: two sets of voters while a change is under way.
+/// The members: two sets of voters while a change is in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     pub voters: Vec<BTreeSet<u64>>,
@@ -261,8 +262,8 @@ impl TryFrom<Coverage> for SnapshotMeta {
     }
 }
 
-/// The header of a snapshot whose state is above the first level. Version 0.1 does not know this kind of header, so it
-/// refuses the file instead of losing parts of it.
+/// The header of a snapshot whose state is above the first level. Version 0.1 does not support this kind of header, so
+/// it rejects the file instead of losing parts of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoverageOfLevel {
     pub coverage: Coverage,
@@ -361,7 +362,7 @@ pub struct AskVote {
 }
 
 impl AskVote {
-    /// Asks only how far the receiver's log is, and not for a vote: no candidate has term 0.
+    /// Queries the receiver's log position without requesting a vote: no candidate has term 0.
     pub const fn for_standing(member: u64) -> Self {
         Self {
             vote: Ballot { term: 0, member, committed: false },
@@ -403,7 +404,7 @@ pub struct Voted {
     /// The sender is ready for the first election. Masters of earlier versions do not send this, and are always ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takes_part: Option<bool>,
-    /// Only in answers to [`AskVote::for_standing`].
+    /// Set only in responses to [`AskVote::for_standing`].
     #[serde(default, skip_serializing_if = "MasterVersion::is_untold")]
     pub version: MasterVersion,
 }

@@ -1,8 +1,10 @@
-//! Digests of the replicated state, by which the masters notice that their states differ.
+//! Digests of the replicated state, which the masters use to detect divergence.
 //!
-//! Invariant: on masters of the same version, equal states have the same digest, whether they come from the log or from
-//! a snapshot. Another version may store other fields, so its digests cannot be compared.
-//! Deliberately not here: the comparison (`store/state_comparison.rs`).
+//! Invariant: on masters of the same version, equal states have equal digests, whether they were built from the log or
+//! from a snapshot. Digests from different versions are not comparable, because the versions may store different
+//! fields.
+//!
+//! See `store/state_comparison.rs` for the comparison.
 
 use std::{
     io::{self, Write},
@@ -16,7 +18,7 @@ use skein_master_state::ClusterState;
 const BUFFER: usize = 1 << 16;
 
 /// The state right after the last command at which the masters compare their states. Keeping it costs nothing, because
-/// it shares its contents with the present one.
+/// it shares its contents with the current state.
 #[derive(Debug, Clone, Default)]
 pub struct ComparedState(Arc<Mutex<Option<ClusterState>>>);
 

@@ -1,16 +1,14 @@
-//! Ends the process when the disk fails or the log is unusable. The handler can be replaced in tests.
+//! Terminates the process when the disk fails or the log is unusable. Tests can replace the handler.
 //!
-//! Invariant: after a failed write or fsync nothing is acknowledged any more. The kernel marks the pages of a failed
-//! fsync as clean, so a retry would wrongly succeed. Only a restart, which reads the log back, shows what is on the
-//! disk.
-//! Deliberately not here: errors that a caller can handle.
+//! Invariant: nothing is acknowledged after a failed write or fsync. The kernel marks the pages of a failed fsync as
+//! clean, so a retry would falsely succeed. Only a restart, which reads the log back, reveals what is on disk.
 
 use std::{fmt, sync::Arc};
 
 /// Exit code of a master whose storage failed (`EX_IOERR`). Restarting checks the log first.
 pub const EXIT_STORAGE_FAILED: i32 = 74;
 
-/// Called once with the reason, from any thread. It may end the process.
+/// Called once with the reason, from any thread. It may terminate the process.
 #[derive(Clone)]
 pub struct FatalHandler(Arc<dyn Fn(&str) + Send + Sync>);
 
@@ -20,7 +18,7 @@ impl FatalHandler {
         Self(Arc::new(handler))
     }
 
-    /// Logs the reason and ends the process with [`EXIT_STORAGE_FAILED`].
+    /// Logs the reason and exits with [`EXIT_STORAGE_FAILED`].
     #[must_use]
     pub fn exit_process() -> Self {
         Self::new(|reason| {

@@ -1,9 +1,10 @@
-//! The change feed: the changes of recent commands, for watches.
+//! The change feed: the changes made by recent commands, for watches.
 //!
-//! Invariant: a reader receives every batch after its start once and in order, or is told where to resume. Nothing is
-//! skipped silently. The ring buffer is bounded, so a slow reader costs nothing: it is disconnected. Readers share the
-//! batches and own only a position.
-//! Deliberately not here: filters and wire messages (`master/src/grpc`).
+//! Invariant: a reader receives every batch after its start position exactly once and in order, or learns where to
+//! resume. Nothing is skipped silently. The ring buffer is bounded, and a slow reader is disconnected rather than
+//! buffered for. Readers share the batches and hold only a position.
+//!
+//! See `master/src/grpc` for filters and wire messages.
 
 use std::{
     collections::VecDeque,
@@ -38,7 +39,7 @@ pub struct Compacted {
     pub oldest: Revision,
 }
 
-/// Why a feed ended.
+/// Why a feed was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FeedEnd {
     #[error("the reader was too slow; it may resume after revision {resume}")]
@@ -72,7 +73,7 @@ struct Ring {
     limits: (usize, usize),
 }
 
-/// The writing end of the feed, used by the state machine.
+/// The write side of the feed, used by the state machine.
 #[derive(Debug, Clone)]
 pub struct FeedSource(Arc<Mutex<Ring>>);
 
@@ -123,7 +124,7 @@ impl FeedSource {
         ring.floor = floor;
     }
 
-    /// Drops all batches and ends all feeds, because the state at `floor` was wrong and another one took its place.
+    /// Drops all batches and closes all feeds, because the state at `floor` had diverged and was replaced.
     pub fn replace(&self, floor: Revision) {
         self.reset(floor);
         self.ring().replaced += 1;

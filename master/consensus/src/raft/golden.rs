@@ -1,7 +1,8 @@
-//! Checks that files written by older builds can still be read, and that unknown formats are refused.
+//! Checks that files written by older builds can still be read, and that unknown formats are rejected.
 //!
-//! Invariant: files under `tests/golden` are never rewritten after a release. A new format gets a new folder beside
-//! them. `cargo test -p skein-master --lib -- --ignored write_golden_files` writes them (only before a release).
+//! Invariant: files under `tests/golden` are never rewritten after a release. A new format gets a new directory next to
+//! them. To write the files (only before a release), run
+//! `cargo test -p skein-master --lib -- --ignored write_golden_files`.
 
 use std::{fs, path::PathBuf};
 

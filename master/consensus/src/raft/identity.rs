@@ -1,10 +1,11 @@
-//! The identity of this member: its name, its number, and the formation of its cluster.
+//! This member's identity: its name, its number, and the formation that it belongs to.
 //!
-//! Invariant: the identity is written once and never changes, with two exceptions. A member that waits to be added
-//! learns its formation at the first contact, or from the initial masters that it is started with. A recovered master
-//! gets a new formation (`recover.rs`). Peers of another formation are refused, so a wrong address in a flag cannot
-//! join two clusters.
-//! Deliberately not here: the cluster's id on labels (`ClusterId`, replicated state).
+//! Invariant: the identity is written once and never changes, with two exceptions. A member that is waiting to be added
+//! learns its formation on first contact, or from the initial masters that it is started with. A recovered master gets
+//! a new formation (`recover.rs`). Peers from another formation are rejected, so a mistyped address in a flag cannot
+//! merge two clusters.
+//!
+//! The formation is distinct from the cluster id in labels (`ClusterId`), which is part of the replicated state.
 
 use std::{
     fs::{self, File},
@@ -45,7 +46,7 @@ struct Stored {
     formation: Option<u64>,
 }
 
-/// Distinguishes the members of one cluster from those of another.
+/// Distinguishes the members of different clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Formation(pub u64);
 
@@ -130,7 +131,7 @@ impl Identity {
         Self(Arc::new(Inner { folder, name: stored.name, id: stored.id, formation, saving }))
     }
 
-    /// Writes the identity of the same master in another formation into another folder.
+    /// Writes this master's identity, with another formation, to another directory.
     pub fn write_to(&self, folder: &Path, formation: Formation) -> Result<(), IdentityError> {
         let stored = Stored { name: self.0.name.clone(), id: self.0.id, formation: Some(formation.0) };
         write(folder, &stored).map_err(|source| IdentityError::Io { file: folder.join(FILE), source })

@@ -1,9 +1,8 @@
-//! The durable log: implements openraft's storage traits with our own segment files.
+//! The durable log: implements openraft's storage traits on top of Skein's own segment files.
 //!
 //! Invariant: a vote is durable before `save_vote` returns. An entry is readable when `append` returns, and is reported
-//! as flushed only after the fdatasync that covers it. One thread writes votes and entries to the disk in a single
-//! order (`writer.rs`). Only one process can use a folder.
-//! Deliberately not here: the state machine and its snapshots.
+//! as flushed only after the fdatasync that covers it. One thread writes votes and entries to disk in a single order
+//! (`writer.rs`). Only one process can use a directory at a time.
 
 use std::{
     fmt::Debug,
@@ -58,18 +57,18 @@ impl Default for LogOptions {
     }
 }
 
-/// The log of this member. When it is dropped, its writer ends and releases the folder.
+/// This member's log. Dropping it stops the writer and releases the directory.
 pub struct LogStore {
     requests: mpsc::Sender<Request>,
     index: Arc<Mutex<Index>>,
     syncs: Arc<Meter>,
 }
 
-/// Resolves when the writer has ended and the folder is free again.
+/// Resolves when the writer has stopped and released the directory.
 pub type Closed = oneshot::Receiver<()>;
 
 impl LogStore {
-    /// Opens the log in `folder`; blocking. Fails if the log is damaged or the folder is in use.
+    /// Opens the log in `folder`; blocking. Fails if the log is corrupt or the directory is in use.
     pub fn open(
         folder: &Path,
         options: LogOptions,
@@ -117,7 +116,7 @@ impl LogStore {
     }
 }
 
-/// Locks the folder of a log until the file is dropped. Fails if a master uses it.
+/// Locks a log directory until the returned file is dropped. Fails if a master is using it.
 pub fn lock(folder: &Path) -> Result<File, OpenLogError> {
     let io_error = |source| OpenLogError::Io { folder: folder.to_owned(), source };
     let path: PathBuf = folder.join("LOCK");
@@ -203,7 +202,8 @@ impl LogReader {
         locked(&self.index).bytes_from(start)
     }
 
-    /// The first index of the newest entries that together have at most this size. At least one entry is included.
+    /// The first index of the most recent entries whose total size is within this limit. At least one entry is
+    /// included.
     #[must_use]
     pub fn newest_within(&self, bytes: u64) -> u64 {
         locked(&self.index).newest_within(bytes)

@@ -2,9 +2,9 @@
 //!
 //! Invariant: an unreachable peer costs one connection attempt per backoff interval, never a busy loop. openraft sleeps
 //! *inside* the request stream, so the first request is taken before anything is sent, and every transport error is
-//! reported as `Unreachable`, which triggers the backoff. All answers of peers are validated, and none of them can
-//! cause a panic.
-//! Deliberately not here: the answering side (`store/raft_server.rs`), connections (`peers.rs`).
+//! reported as `Unreachable`, which triggers the backoff. All peer responses are validated, and none can cause a panic.
+//!
+//! See `store/raft_server.rs` for the server side and `peers.rs` for connections.
 
 use std::{
     future::Future,

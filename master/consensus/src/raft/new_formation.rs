@@ -1,10 +1,11 @@
-//! Writes the data of a master that is alone in a new formation, and puts it in the place of the old data.
+//! Writes the data for the sole master of a new formation, and swaps it in for the old data.
 //!
-//! Invariant: the old data is never changed, only renamed, and only after the new data is complete and on disk. Terms and
-//! revisions continue far above all old ones. Agents therefore refuse the old masters, and an old etag or watch position
+//! Invariant: the old data is never modified. It is only renamed, after the new data is complete and durable. Terms and
+//! revisions continue far above all old values, so agents reject the old masters and an old etag or watch position
 //! never matches.
-//! Deliberately not here: where the state comes from (`recover.rs`, `backup/restore.rs`), and the other masters. They are added
-//! again, without data.
+//!
+//! The state comes from `recover.rs` or `backup/restore.rs`. The other masters are added again afterwards, without
+//! data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,8 +65,8 @@ pub struct LoneMaster<'a> {
 }
 
 impl LoneMaster<'_> {
-    /// Replaces the content of `folder`, and returns where the old data is; `None` if there was none. `add` writes further
-    /// files into the new folder.
+    /// Replaces the contents of `folder`, and returns the location of the old data; `None` if there was none. `add`
+    /// writes additional files to the new directory.
     pub async fn replace(
         self,
         folder: &Path,
@@ -126,7 +127,7 @@ impl LoneMaster<'_> {
     }
 }
 
-/// Tells how the other masters are added again.
+/// Instructions for adding the other masters again.
 pub fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
     if !others.is_empty() {
         writeln!(f, "next, for each other master: start it with an empty data folder and without")?;
@@ -146,7 +147,7 @@ pub fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Res
     Ok(())
 }
 
-/// Errors are returned to the caller, too, which is enough here.
+/// A handler that does nothing. Errors are also returned to the caller, which is sufficient here.
 pub fn returned() -> FatalHandler {
     FatalHandler::new(|_| {})
 }

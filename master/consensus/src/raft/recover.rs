@@ -1,8 +1,9 @@
-//! Makes a cluster of one master out of the data of a master that survived, after the majority was lost for good.
+//! Creates a single-master cluster from a surviving master's data after the quorum is permanently lost.
 //!
 //! Invariant: entries that this master does not know to be committed are kept, because the lost masters may have
 //! acknowledged them.
-//! Deliberately not here: the new data (`new_formation.rs`).
+//!
+//! See `new_formation.rs` for how the new data is written.
 
 use std::{
     fmt, fs, io,
@@ -24,7 +25,7 @@ use super::{
     term_of,
 };
 
-/// Why nothing was recovered. The data folder is then unchanged.
+/// Why the recovery failed. The data directory is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error("{} has no data of a cluster: there is nothing to recover", folder.display())]
@@ -59,7 +60,7 @@ impl From<OpenLogError> for RecoverError {
     }
 }
 
-/// What was recovered. As text it tells what was done and what to do next.
+/// The result of a recovery. It displays as a description of what was done and what to do next.
 #[derive(Debug)]
 pub struct Recovered {
     pub me: MemberNode,
@@ -117,8 +118,8 @@ pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>
     })
 }
 
-/// Copies everything that the new folder does not have, such as the cluster key, the audit log and folders of the user.
-/// Returns the first error after it has copied what it can.
+/// Copies everything that the new directory lacks, such as the cluster key, the audit log and the user's directories.
+/// Copies as much as possible, then returns the first error.
 pub fn copy_other_files(from: &Path, to: &Path) -> io::Result<()> {
     let mut outcome = Ok(());
     for entry in fs::read_dir(from)? {

@@ -1,12 +1,13 @@
-//! Snapshot files: the whole state, checked block by block.
+//! Snapshot files: the whole state, with a checksum per block.
 //!
-//! Invariant: a snapshot appears under its name only when it is whole and durable (written aside,
-//! synced, renamed, folder synced), and is never read past a block whose checksum fails.
-//! Deliberately not here: when one is taken (openraft's policy), how one travels (`network.rs`).
+//! Invariant: a snapshot appears under its final name only when it is complete and durable (write a temporary file,
+//! sync it, rename it, sync the directory). It is never read past a block with a bad checksum.
+//!
+//! openraft's policy decides when a snapshot is taken. See `network.rs` for how one is transferred.
 //!
 //! ```text
 //! "SKEINSNP" | length u32 | Coverage or CoverageOfLevel (framed by codec.rs)
-//! blocks:  length u32 | CRC32C u32 | MessagePack of ClusterState, cut anywhere
+//! blocks:  length u32 | CRC32C u32 | MessagePack of ClusterState, split anywhere
 //! end:     0 u32 | CRC32C of the total u32 | total u64
 //! ```
 
@@ -57,12 +58,12 @@ impl From<SnapshotError> for io::Error {
     }
 }
 
-/// The folder of a member's snapshots.
+/// A member's snapshot directory.
 #[derive(Debug, Clone)]
 pub struct SnapshotFolder(PathBuf);
 
 impl SnapshotFolder {
-    /// Opens the folder, and deletes files that were incomplete when the process ended.
+    /// Opens the directory, and deletes files that were incomplete when the process exited.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
         let folder = Self(path.to_owned());
         let clean = || -> io::Result<()> {
@@ -95,7 +96,7 @@ impl SnapshotFolder {
         self.0.join(format!("received-{number}.tmp"))
     }
 
-    /// The newest snapshot's path, by its name.
+    /// The path of the latest snapshot, determined by file name.
     pub fn newest(&self) -> Result<Option<PathBuf>, SnapshotError> {
         let list = || -> io::Result<Vec<PathBuf>> {
             std::fs::read_dir(&self.0)?.map(|entry| entry.map(|entry| entry.path())).collect()
@@ -105,7 +106,7 @@ impl SnapshotFolder {
         Ok(files.into_iter().max())
     }
 
-    /// Size of the newest snapshot; 0 = there is none.
+    /// Size of the latest snapshot; 0 if there is none.
     #[must_use]
     pub fn newest_bytes(&self) -> u64 {
         let newest = self.newest().ok().flatten();

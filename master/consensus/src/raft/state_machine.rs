@@ -1,9 +1,10 @@
 //! The state machine: applies committed commands, and publishes the new state and its changes.
 //!
-//! Invariant: readers get a complete state from [`ArcSwap`] without a lock. The caller of a command is answered only
-//! after the state with its effect is published. The state lives in memory: at a start it is rebuilt from the last
-//! snapshot and the committed log.
-//! Deliberately not here: what a command means (`skein-master-state`).
+//! Invariant: readers get a complete state from [`ArcSwap`] without locking. The caller of a command receives its
+//! response only after a state that includes the command is published. The state is held in memory and is rebuilt at
+//! startup from the latest snapshot and the committed log.
+//!
+//! See `skein-master-state` for what commands do.
 
 use std::{
     io,
@@ -78,7 +79,7 @@ struct Pending {
 }
 
 impl StateMachine {
-    /// Loads the state of the newest snapshot in `folder`; blocking. Fails if the snapshot is damaged.
+    /// Loads the state of the latest snapshot in `folder`; blocking. Fails if the snapshot is corrupt.
     pub fn open(folder: SnapshotFolder, fatal: FatalHandler) -> Result<(Self, Published), SnapshotError> {
         let (kept, state) = match folder.newest()? {
             Some(path) => {
@@ -177,8 +178,8 @@ impl StateMachine {
         pending.entries = 0;
     }
 
-    /// Replaces a state that differs from that of the other masters. `state` is theirs right after the entry `covered`.
-    /// Later entries are applied to it once more, from this master's own log.
+    /// Replaces a state that has diverged from the other masters. `state` is their state immediately after the entry
+    /// `covered`. Later entries are reapplied to it from this master's own log.
     pub async fn replace(
         &mut self,
         covered: LogId,

@@ -1,4 +1,4 @@
-//! The version of a master, as it tells the others.
+//! The version that a master advertises to its peers.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use skein_master_state::Level;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MasterVersion {
-    /// Empty for version 0.1, whose masters do not tell it.
+    /// Empty for version 0.1, whose masters do not report it.
     pub version: String,
     /// The highest level that the master supports.
     pub level: Level,

@@ -1,16 +1,16 @@
-//! Decides whether this master may take part in consensus although it has no data.
+//! Decides whether a master without data may take part in consensus.
 //!
-//! A master with an empty data folder is either new, or has forgotten its votes and the entries that it acknowledged.
-//! In the second case its vote could elect a master that lacks acknowledged writes. It cannot tell the two cases apart,
+//! A master with an empty data directory is either new or has lost its votes and the entries that it acknowledged. In
+//! the second case its vote could elect a leader that lacks acknowledged writes. It cannot distinguish the two cases,
 //! so the other masters decide.
 //!
-//! Invariant: a master without data grants no vote and acknowledges no entry until one of these is true:
-//! - Every initial master has answered that it has no data either: this is the first start of a cluster
+//! Invariant: a master without data neither grants votes nor acknowledges entries until one of these is true:
+//! - Every initial master has reported that it has no data either, so the cluster is bootstrapping
 //!   (`store/formation.rs`).
-//! - A leader addresses it as a learner: the others have removed its vote, or have just added it.
-//! - The caller and this master are the only voters: everything that was committed is in the caller's log.
+//! - A leader addresses it as a learner, so it has been demoted or has just been added.
+//! - The caller and this master are the only voters, so the caller's log contains every committed entry.
 //!
-//! Deliberately not here: removing votes and giving them back (`store/votes.rs`).
+//! See `store/votes.rs` for demotion and promotion.
 
 use std::sync::{
     Arc,

@@ -1,9 +1,10 @@
-//! Proposes the commands of concurrent callers together.
+//! Batches the commands of concurrent callers.
 //!
-//! Invariant: commands are proposed in their order of arrival, one batch at a time. A single caller never waits for
-//! others. Many callers share one append, one message to each follower and one fdatasync on each disk. The command of a
-//! caller that has gone is not proposed.
-//! Deliberately not here: the interpretation of the result (`propose.rs`).
+//! Invariant: commands are proposed in arrival order, one batch at a time. A lone caller never waits for others.
+//! Concurrent callers share one append, one message to each follower and one fdatasync on each disk. A command is not
+//! proposed if its caller has canceled.
+//!
+//! See `propose.rs` for how the result is interpreted.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ struct Waiting {
     answer: oneshot::Sender<Written>,
 }
 
-/// The callers' end of the queue.
+/// The sending side of the queue.
 pub(super) struct Batches(mpsc::UnboundedSender<Waiting>);
 
 impl Batches {
@@ -74,7 +75,7 @@ impl Batcher {
         (Self { raft, id, leadership, lease, waiting }, Batches(sender))
     }
 
-    /// Runs until `stop`, when consensus is about to end.
+    /// Runs until `stop`, when consensus is about to shut down.
     pub async fn run(mut self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}

@@ -1,8 +1,8 @@
-//! Limits the size of this master's log. openraft takes snapshots and purges entries only by their number, but an entry
-//! has between a hundred bytes and 16 MiB.
+//! Limits the size of this master's log in bytes. openraft snapshots and purges by entry count only, but entries range
+//! from a hundred bytes to 16 MiB.
 //!
-//! Invariant: only entries that a snapshot covers are purged. The newest entries stay, so that another master that was
-//! away briefly catches up from the log.
+//! Invariant: only entries covered by a snapshot are purged. The most recent entries are kept, so that a master that
+//! was briefly offline can catch up from the log.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ impl Held {
 }
 
 impl Compaction {
-    /// Runs until `stop`, or until consensus has ended.
+    /// Runs until `stop`, or until consensus has shut down.
     pub async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = self.watch() => {}

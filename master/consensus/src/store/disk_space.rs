@@ -1,11 +1,12 @@
-//! Watches the free space of the data folder, and keeps a reserve for the time when the disk is full.
+//! Monitors free space in the data directory, and reserves space for when the disk fills up.
 //!
-//! A master ends when it cannot write, and then nothing can be deleted any more. While little is free, a file holds a
-//! reserve. When the rest is used up, the file is deleted, and only commands that bring no new work are accepted in its
-//! place: users can delete, agents can report, and the log can be compacted.
+//! A master exits when it cannot write, and after that nothing can be deleted. While free space is low, a file
+//! therefore holds a reserve. When the remaining space runs out, the file is deleted and only commands that add no new
+//! work are accepted: users can delete objects, agents can report, and the log can be compacted.
 //!
-//! Invariant: on a disk with enough space there is no file.
-//! Deliberately not here: which commands bring new work (`skein-master-state`).
+//! Invariant: the reserve file does not exist on a disk with enough free space.
+//!
+//! See `skein-master-state` for which commands add new work.
 
 use std::{
     fs::{self, File},
@@ -59,7 +60,7 @@ impl Space {
     }
 }
 
-/// The space of one data folder.
+/// The disk space of one data directory.
 #[derive(Debug)]
 pub(crate) struct DiskSpace {
     folder: PathBuf,
@@ -67,13 +68,13 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// A reserve that an earlier run left is deleted, so that this one has room to start.
+    /// Deletes any reserve file left by an earlier run, so that this run has enough space to start.
     pub(crate) fn new(folder: &Path) -> Self {
         let _ = remove(&folder.join(FILE));
         Self { folder: folder.to_owned(), space: Mutex::default() }
     }
 
-    /// Whether new work must be refused.
+    /// Whether new work must be rejected.
     pub(crate) fn is_full(&self) -> bool {
         *self.lock() == Space::Full
     }

@@ -1,10 +1,11 @@
-//! Forms the cluster at the first start.
+//! Bootstraps the cluster on first start.
 //!
-//! Invariant: a cluster is formed only after every initial master has answered and none of them has data. Masters whose
-//! disks were replaced therefore never form a second cluster while the master with the data is away. Every initial
-//! master proposes the same first membership, so it does not matter which of them does it, or how many: one of them is
-//! elected, and its log wins.
-//! Deliberately not here: members that are added later (`membership.rs`).
+//! Invariant: a cluster is bootstrapped only after every initial master has responded and none of them has data.
+//! Masters whose disks were replaced therefore never form a second cluster while the master with the data is offline.
+//! Every initial master proposes the same initial membership, so it does not matter which or how many of them do so:
+//! one is elected, and its log wins.
+//!
+//! See `membership.rs` for members that are added later.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,9 +1,10 @@
-//! Tracks which master leads, as far as this one can tell.
+//! Tracks which master is the leader, from this master's point of view.
 //!
-//! Invariant: a master reports itself as the leader only while a quorum has answered within the lease, and another
-//! master only while it hears from it. Callers therefore do not wait for a leader that is cut off. Leadership is not a
-//! lock; only the log decides.
-//! Deliberately not here: what a leader does with it (`master/src/leadership.rs`).
+//! Invariant: a master reports itself as the leader only while a quorum has responded within the lease, and reports
+//! another master only while it receives messages from it. Callers therefore do not wait for a partitioned leader.
+//! Leadership is not a lock; only the log is authoritative.
+//!
+//! See `master/src/leadership.rs` for the tasks that a leader runs.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -26,7 +27,7 @@ pub struct Leadership {
     pub leader: Option<MemberNode>,
     /// The term, which only grows. It has at most one leader.
     pub term: u64,
-    /// This master leads, and a quorum has confirmed it.
+    /// This master is the leader, and a quorum has confirmed it.
     pub is_self: bool,
 }
 
@@ -46,7 +47,7 @@ pub async fn leaderless(mut leadership: watch::Receiver<Leadership>, time: Durat
     }
 }
 
-/// When this master last heard from a leader.
+/// When this master last received a message from a leader.
 #[derive(Debug, Clone, Default)]
 pub struct LastHeard(Arc<Mutex<Option<Instant>>>);
 
@@ -69,8 +70,8 @@ pub struct Observer {
     pub leadership: watch::Sender<Leadership>,
 }
 
-/// Triggers additional heartbeats in openraft while this master leads. A follower that answers quickly hears from the
-/// leader at the configured interval; one behind a slow link as often as it answers.
+/// Triggers additional openraft heartbeats while this master is the leader. A fast follower receives them at the
+/// configured interval, and a follower behind a slow link as often as it responds.
 pub async fn beat(raft: Raft, every: Duration, stop: CancellationToken) {
     let beating = async {
         let mut tick = tokio::time::interval(every);

@@ -1,9 +1,8 @@
-//! Changes the membership: one change at a time, through the leader.
+//! Membership changes, made one at a time through the leader.
 //!
-//! Invariant: a new master votes only after it has caught up, so adding one never slows down the quorum. Two members
-//! never share a number or a name. A voter is removed only while a quorum of the others answers. A repeated change
-//! continues where the first one stopped.
-//! Deliberately not here: starting or stopping processes.
+//! Invariant: a new master becomes a voter only after it has caught up, so adding one never slows down the quorum. No
+//! two members share a number or a name. A voter is removed only while a quorum of the others is reachable. A retried
+//! change resumes where the previous attempt stopped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +42,7 @@ const ELECTION: Duration = Duration::from_secs(10);
 pub enum MembershipError {
     #[error("no leader could be reached; nothing was changed")]
     NoLeader,
-    /// The change contradicts the present membership.
+    /// The change conflicts with the current membership.
     #[error("{0}")]
     Refused(String),
     #[error("it is unknown whether the members were changed: {0}; look at the status and ask again")]
@@ -243,7 +242,7 @@ impl Inner {
         Err(MembershipError::Refused(refusal))
     }
 
-    /// Whether a learner answers and has nearly the whole log, according to its acknowledgements since it became a
+    /// Whether a learner is reachable and has nearly the whole log, according to its acknowledgements since it became a
     /// learner.
     pub(super) fn has_caught_up(
         &self,
@@ -290,8 +289,8 @@ impl Inner {
         self.change_membership(ChangeMembers::RemoveVoters(id), false).await
     }
 
-    /// Refuses a change after which no majority of the voters would answer. Nothing could be changed any more then, not
-    /// even the membership.
+    /// Rejects a change after which no majority of the voters would be reachable. Nothing could be changed after that,
+    /// not even the membership.
     pub(super) async fn check_quorum(
         &self,
         removed: &str,
@@ -357,10 +356,10 @@ impl Inner {
         }
     }
 
-    /// Makes one change after another: masters announce their addresses at every start, and a user's change must not be
-    /// refused because of that.
+    /// Serializes membership changes. Masters announce their addresses at every start, and that must not cause a user's
+    /// change to be rejected.
     ///
-    /// `retain`: removed voters stay as learners.
+    /// If `retain` is set, removed voters remain as learners.
     pub(super) async fn change_membership(
         &self,
         change: ChangeMembers<u64, MemberNode>,

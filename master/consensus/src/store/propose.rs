@@ -1,10 +1,10 @@
-//! Proposes commands, here or through the leader.
+//! Proposes commands, either locally or through the leader.
 //!
-//! Invariant: every command is validated here before it is in any log, because masters apply it without doing so.
-//! `NoLeader`, `Invalid`, `NeedsUpgrade` and `TooLarge` mean that the command is certainly in no log. `OutcomeUnknown` means that it
-//! may be committed, now or later. After an unknown outcome a command with a request id is retried automatically,
-//! because the state machine recognises duplicates. Other commands are not retried.
-//! Deliberately not here: deduplication (`skein-master-state`).
+//! Invariant: every command is validated here before it enters any log, because masters do not validate it when they
+//! apply it. `NoLeader`, `Invalid`, `NeedsUpgrade` and `TooLarge` guarantee that the command is not in any log.
+//! `OutcomeUnknown` means that it may be committed, now or later. After an unknown outcome, a command with a request id
+//! is retried automatically, because the state machine deduplicates it (see `skein-master-state`). Other commands are
+//! not retried.
 
 use std::time::Duration;
 
@@ -170,7 +170,7 @@ impl Inner {
         Err(Rejection::FailedPrecondition { message, precondition: Precondition::LimitReached })
     }
 
-    /// Proposes to this master's own Raft instance, which refuses if it is not the leader.
+    /// Proposes to this master's own Raft instance, which rejects the proposal if it is not the leader.
     pub(crate) async fn propose_here(&self, proposal: Proposal) -> Attempt {
         let written = tokio::select! {
             biased;

@@ -1,8 +1,10 @@
-//! The service of the cluster port, which answers the other masters.
+//! The gRPC service on the cluster port, which handles calls from the other masters.
 //!
-//! Invariant: a caller from another cluster, or one that meant another master, receives only an error that says so. An
-//! unreadable message ends its call or stream with a status, and the process continues. Nothing is forwarded twice.
-//! Deliberately not here: the calling side (`raft/network.rs`).
+//! Invariant: a caller that belongs to another cluster, or that addressed another master, receives only an error
+//! reporting the mismatch. A malformed message fails its call or stream with a status, and the process keeps running.
+//! Nothing is forwarded twice.
+//!
+//! See `raft/network.rs` for the client side.
 
 use std::{
     pin::Pin,

@@ -1,9 +1,10 @@
-//! Linearizable reads: determines how far this master must have applied the log to answer one.
+//! Linearizable reads: determines the log index that this master must have applied before it serves one.
 //!
-//! Invariant: after `linearize` the local state contains everything that any master had acknowledged before the call.
-//! The leader confirms its role with a quorum each time (ReadIndex, not a lease). Clocks therefore do not matter, and a
-//! leader that is cut off answers no such reads.
-//! Deliberately not here: reads that may be stale (`Store::snapshot`).
+//! Invariant: after `linearize`, the local state contains everything that any master acknowledged before the call. The
+//! leader confirms its leadership with a quorum each time (ReadIndex, not a lease). Clocks therefore do not matter, and
+//! a partitioned leader cannot serve these reads.
+//!
+//! Use `Store::snapshot` for reads that may be stale.
 
 use std::time::Duration;
 
@@ -80,7 +81,7 @@ impl Inner {
         }
     }
 
-    /// Confirms with a quorum that this master leads; `None` if it does not lead, or cannot confirm it.
+    /// Confirms with a quorum that this master is the leader; `None` if it is not, or cannot confirm it.
     pub(crate) fn read_index_here(&self) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
             match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {

@@ -1,9 +1,9 @@
-//! Compares the states of all masters, and replaces that of a master that differs.
+//! Compares the states of all masters, and replaces a state that has diverged.
 //!
-//! Invariant: only states right after the same log entry are compared, and only those of masters of the same version. A
-//! master whose state is replaced keeps its log and its vote, because what it has stored and acknowledged is right.
-//! Deliberately not here: how often the states are compared, and which are replaced
-//! (`master/src/controllers/state_comparison.rs`).
+//! Invariant: states are compared only at the same log entry, and only between masters of the same version. A master
+//! whose state is replaced keeps its log and its vote, because what it stored and acknowledged is correct.
+//!
+//! See `master/src/controllers/state_comparison.rs` for how often states are compared and which ones are replaced.
 
 use std::{
     collections::BTreeSet,
@@ -42,11 +42,11 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 pub struct Comparison {
     /// The states right after this entry were compared.
     pub revision: Revision,
-    /// Members whose state is another one than that of `right`, or than that of the leader.
+    /// Members whose state differs from the state of `right`, or else from the leader's.
     pub differing: BTreeSet<String>,
-    /// A member with the right state; the leader, if it has it. `None` = unknown until more voters answer.
+    /// A member with the correct state, preferably the leader. `None` = unknown until more voters respond.
     pub right: Option<String>,
-    /// Members that did not answer, or that run another version.
+    /// Members that did not respond, or that run another version.
     pub unknown: BTreeSet<String>,
 }
 

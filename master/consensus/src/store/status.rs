@@ -1,7 +1,6 @@
-//! The status of the control plane, as this master knows it.
+//! The status of the control plane as seen by this master.
 //!
-//! Invariant: it is available at once, with or without a leader, from this master's own view.
-//! Deliberately not here: the health of agents.
+//! Invariant: the status comes from local knowledge, so it is available immediately, with or without a leader.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -27,9 +26,9 @@ pub struct Member {
     pub role: Role,
     /// The last index known to be in its log. Only the leader knows this of other members.
     pub matched: Option<u64>,
-    /// At the last comparison its state differed from that of the majority. Only the leader knows this.
+    /// Its state differed from the majority's at the last comparison. Only the leader knows this.
     pub state_differs: bool,
-    /// How long it takes to answer a heartbeat. Only the leader knows this.
+    /// The round-trip time of a heartbeat. Only the leader knows this.
     pub round_trip: Option<Duration>,
 }
 

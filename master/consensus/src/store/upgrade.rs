@@ -1,10 +1,10 @@
-//! Keeps commands out of the log that some master does not know. This matters while the masters are upgraded one after the
-//! other.
+//! Keeps a command out of the log unless every master supports it. This matters during a rolling upgrade.
 //!
-//! Invariant: whichever master is asked, it proposes no command above the cluster's level. Every member, learners
-//! included, supports that level.
-//! Deliberately not here: which command needs which level (`skein-master-state`), and when the level rises
-//! (`master/src/controllers/upgrade.rs`).
+//! Invariant: no master proposes a command above the cluster's feature level. Every member, including learners,
+//! supports that level.
+//!
+//! See `skein-master-state` for the level that each command requires, and `master/src/controllers/upgrade.rs` for when
+//! the level is raised.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberVersion {
     pub name: String,
-    /// `None`: it does not answer.
+    /// `None` if the member is unreachable.
     pub version: Option<MasterVersion>,
 }
 
@@ -66,7 +66,7 @@ impl Store {
         self.0.upgrade_delay
     }
 
-    /// Asks all members which version they run.
+    /// Queries the version of every member.
     pub fn versions(&self) -> BoxFuture<'_, Vec<MemberVersion>> {
         Box::pin(async move {
             let members = self.status().members;
@@ -87,13 +87,14 @@ impl Store {
         Some(obstacle(&self.versions().await, newest, self.0.upgrade_delay))
     }
 
-    /// Whether all masters know this command. Controllers ask before they propose something new, and wait if they do not.
+    /// Whether all masters support this command. Controllers check this before they use a new feature, and wait until
+    /// it is supported.
     #[must_use]
     pub fn allows(&self, command: &Command) -> bool {
         required_level(command) <= self.snapshot().level()
     }
 
-    /// Leaves out what some master does not know, or refuses the command if it makes no sense without.
+    /// Strips anything that some master does not support, or rejects the command if it would be meaningless without it.
     pub async fn fit_to_all(&self, command: Command) -> Result<Command, ProposeError> {
         let level = self.snapshot().level();
         if level >= Level::NEWEST || self.allows(&command) {

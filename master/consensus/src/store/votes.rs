@@ -1,9 +1,11 @@
-//! The leader removes the vote of a member that has lost its data, and gives votes to learners that have caught up.
+//! The leader demotes a member that has lost its data to a learner, and promotes learners that have caught up to
+//! voters.
 //!
-//! Invariant: a member that has lost entries that it acknowledged does not vote until it has all of them again. No vote
-//! is removed if the other voters have no quorum. A new leader continues where the last one stopped, because the
-//! membership alone says which members are learners.
-//! Deliberately not here: how a member detects that it has no data (`raft/voting_without_data.rs`).
+//! Invariant: a member that has lost entries that it acknowledged does not vote until it has all of them again. A
+//! member is not demoted unless the other voters have a quorum. A new leader resumes where the previous one stopped,
+//! because the membership alone records which members are learners.
+//!
+//! See `raft/voting_without_data.rs` for how a member detects that it has no data.
 
 use std::{collections::BTreeSet, time::Duration};
 

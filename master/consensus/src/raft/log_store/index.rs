@@ -1,8 +1,9 @@
-//! The index of the log: where each entry is stored, and a cache of the newest entries.
+//! The log index: the location of each entry, and a cache of the most recent entries.
 //!
-//! Invariant: `places` covers exactly the log, `base..base + len`, without gaps. `cache` is a suffix of it, and always
-//! contains every entry that is not in a file yet.
-//! Deliberately not here: files (`segment.rs`) and the order on disk (`writer.rs`).
+//! Invariant: `places` covers exactly the log, `base..base + len`, without gaps. `cache` is a suffix of the log and
+//! always contains every entry that has not been written to a file yet.
+//!
+//! See `segment.rs` for the file layout and `writer.rs` for the write order.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -123,7 +124,7 @@ impl Index {
         Ok(())
     }
 
-    /// Records where an entry was written, unless it was truncated meanwhile.
+    /// Records where an entry was written, unless it has since been truncated.
     pub fn written(&mut self, index: u64, place: RecordPosition) {
         if let Some(slot) = self.slot(index)
             && self.places[slot].term == place.term
@@ -142,7 +143,8 @@ impl Index {
         self.places.iter().skip(slot).map(|place| u64::from(place.payload)).sum()
     }
 
-    /// The first index of the newest entries that together have at most this size. The last entry is always included.
+    /// The first index of the most recent entries whose total size is within this limit. The last entry is always
+    /// included.
     #[must_use]
     pub fn newest_within(&self, most: u64) -> u64 {
         let mut bytes = 0;

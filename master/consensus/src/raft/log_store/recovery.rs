@@ -1,10 +1,9 @@
-//! Reads the log at the start, and refuses damage that a crash cannot explain.
+//! Reads the log at startup, and rejects corruption that a crash cannot explain.
 //!
-//! Invariant: the only damage that is repaired is at the end of the last group of the last segment, and only if a part
-//! of it visibly never reached the disk. Such a group was never acknowledged. All other damage (a flipped bit, a short
-//! file, a missing segment) stops the member before it votes: acknowledged entries may be lost, and the other masters
-//! have them.
-//! Deliberately not here: writing (`writer.rs`).
+//! Invariant: only a torn write is repaired: corruption at the end of the last group of the last segment, where part of
+//! the group evidently never reached the disk. Such a group was never acknowledged. Any other corruption (a flipped
+//! bit, a truncated file, a missing segment) stops the member before it votes, because it may have lost acknowledged
+//! entries. The other masters still have them.
 
 use std::{
     collections::{BTreeMap, VecDeque},

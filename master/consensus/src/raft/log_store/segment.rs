@@ -1,10 +1,10 @@
-//! Layout of the log's files: a segment is a header sector and then records.
+//! The layout of log files. A segment consists of a header sector followed by records.
 //!
-//! Invariant: a segment file has its full size, filled with zeros, before its first record is
-//! written, so an fdatasync never has to commit metadata, and a shorter file is always damage.
-//! A record ends in a byte that is not zero, so a sector that never reached the disk shows.
-//! Deliberately not here: which records follow which (`recovery.rs`), when they are written
-//! (`writer.rs`).
+//! Invariant: a segment file is zero-filled to its full size before its first record is written. An fdatasync therefore
+//! never has to commit metadata, and a shorter file always indicates corruption. Every record ends with a nonzero byte,
+//! so a sector that never reached the disk is detectable.
+//!
+//! See `recovery.rs` for the valid sequences of records and `writer.rs` for when they are written.
 //!
 //! ```text
 //! header, 512 bytes:  "SKEINLOG" | version u32 | checkpoint length u32 | CRC32C u32 | checkpoint
@@ -94,7 +94,7 @@ impl Checkpoint {
         Ok(sector)
     }
 
-    /// Reads a header sector. The error text says what is wrong with it.
+    /// Decodes a header sector. The error describes why it is invalid.
     pub fn decode(sector: &[u8]) -> Result<Self, String> {
         if sector.len() < 20 || sector[..8] != MAGIC {
             return Err("it is not a segment of Skein's log".to_owned());
@@ -179,7 +179,7 @@ impl Group {
         self.bytes.truncate(start);
     }
 
-    /// Returns the bytes to write. `synced` says that an fdatasync follows.
+    /// Returns the bytes to write. `synced` indicates that an fdatasync follows.
     pub fn finish(&mut self, synced: bool) -> &[u8] {
         self.close(if synced { LAST_OF_GROUP } else { 0 });
         &self.bytes

@@ -1,4 +1,4 @@
-//! The log on a real disk: openraft's conformance suite, reopening, and every kind of damage.
+//! Tests the log on a real disk: openraft's conformance suite, reopening, and every kind of corruption.
 
 use std::{fs, path::PathBuf};
 

@@ -1,9 +1,8 @@
 //! The only thread that writes the log.
 //!
-//! Invariant: requests reach the disk in the order in which they were sent, votes and entries alike, and nothing is
-//! acknowledged before the fdatasync that covers it. Requests that arrive during an fdatasync form the next group,
-//! without a timer. After a failed write or sync nothing is acknowledged any more.
-//! Deliberately not here: the requests' senders (`log_store.rs`), the file layout.
+//! Invariant: votes and entries reach the disk in the order in which they were submitted, and nothing is acknowledged
+//! before the fdatasync that covers it. Requests that arrive during an fdatasync form the next group (group commit
+//! without a timer). Nothing is acknowledged after a failed write or sync.
 
 use std::{
     fs::File,

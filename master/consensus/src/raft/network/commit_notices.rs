@@ -1,8 +1,9 @@
-//! Lets the next entries tell a follower what is committed, instead of a message of its own.
+//! Piggybacks the commit index on the next entries instead of sending it to a follower in a separate message.
 //!
-//! openraft sends a request without entries after each commit. Under load the next batch follows at once and says the
-//! same, so half of all messages would be needless.
-//! Invariant: a request is left out only in favour of a later one, and a single writer is never delayed.
+//! openraft sends a request without entries after each commit. Under load the next batch follows immediately and
+//! carries the same information, so half of all messages would be redundant.
+//!
+//! Invariant: a request is dropped only in favor of a later one, and a lone writer is never delayed.
 
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
-//! Connections to the other masters: three to each, kept open and shared.
+//! Connections to the other masters: three per peer, kept open and shared.
 //!
-//! Invariant: heartbeats and votes never wait behind replication, and neither waits behind a snapshot. Connections are
-//! opened at the first use and reconnect by themselves. Every wait for a peer has a timeout. Members are identified by
-//! their number: if one does not answer at the address in the membership, the address that this master was given at its
-//! start is tried.
-//! Deliberately not here: the messages (`network.rs`, `store/`).
+//! Invariant: heartbeats and votes never queue behind replication, and neither queues behind a snapshot. Connections
+//! open on first use and reconnect automatically. Every wait for a peer has a timeout. Members are identified by
+//! number: if a member is unreachable at its address in the membership, this master falls back to the address that it
+//! was given at startup.
 
 use std::{
     collections::BTreeMap,
@@ -41,9 +40,10 @@ use crate::raft::{
 pub const FORMATION_KEY: &str = "skein-formation";
 pub const MEMBER_KEY: &str = "skein-member";
 pub const TARGET_KEY: &str = "skein-target";
-/// Marks a refusal: the member has no data, and takes no part until it may (`voting_without_data.rs`).
+/// Marks a rejection: the member has no data and may not take part in consensus yet (`voting_without_data.rs`).
 pub const EMPTY_KEY: &str = "skein-empty";
-/// On a leader's heartbeats, and on answers to them and to candidates: milliseconds since 1970 by the sender's clock.
+/// The sender's clock, in milliseconds since 1970. Sent with a leader's heartbeats, and with responses to heartbeats
+/// and to candidates.
 pub const CLOCK_KEY: &str = "skein-clock";
 
 /// Largest message between masters: a replication message is kept near 2 MiB, but one command may
@@ -172,7 +172,7 @@ impl Peers {
         let _ = self.metrics.set(Metrics(metrics));
     }
 
-    /// Stores the clock reading that comes with a heartbeat or an answer.
+    /// Stores the clock reading that comes with a heartbeat or a response.
     pub fn read_clock(&self, member: u64, metadata: &MetadataMap) {
         let time = metadata.get(CLOCK_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         if let Some(time) = time.map(Timestamp::from_unix_ms) {
@@ -181,7 +181,7 @@ impl Peers {
         }
     }
 
-    /// The present clocks of other masters, estimated from recent readings. A leader knows its followers' clocks, and a
+    /// The current clocks of other masters, estimated from recent readings. A leader knows its followers' clocks, and a
     /// follower knows the leader's.
     #[must_use]
     pub fn clocks(&self) -> Vec<Timestamp> {
@@ -216,13 +216,13 @@ impl Peers {
         Ok(peer)
     }
 
-    /// How long this member takes to answer heartbeats.
+    /// The round-trip time of heartbeats to this member.
     #[must_use]
     pub fn round_trip(&self, id: u64) -> Option<Duration> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&id)?.round_trip.average()
     }
 
-    /// Asks the master with this number at exactly this address how far its log is; `None` if it does not answer.
+    /// Queries the log position of the master with this number at exactly this address; `None` if it is unreachable.
     pub async fn standing_at(&self, id: u64, node: &MemberNode) -> Option<LogStatus> {
         self.peer(id, node, None).ok()?.standing().await
     }
@@ -332,12 +332,12 @@ impl Peer {
         codec::decode(Kind::Voted, &answer.get_ref().payload).map_err(|error| internal(&error))
     }
 
-    /// Asks which version the peer runs; `None` if it does not answer.
+    /// Queries the peer's version; `None` if it is unreachable.
     pub async fn version(&self) -> Option<MasterVersion> {
         self.ask().await.ok().map(|answer| answer.version)
     }
 
-    /// Asks how far the peer's log is; `None` if it does not answer.
+    /// Queries the peer's log position; `None` if it is unreachable.
     pub async fn standing(&self) -> Option<LogStatus> {
         let voted = match self.ask().await {
             Ok(voted) => voted,

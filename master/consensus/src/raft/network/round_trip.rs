@@ -1,4 +1,4 @@
-//! Measures how long another master takes to answer.
+//! Measures the round-trip time to another master.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// After this time without an answer, the round trip is unknown.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
-/// A moving average in which each answer counts an eighth, as in TCP. All clones share it.
+/// A moving average in which each sample has a weight of 1/8, as in TCP. All clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct RoundTrip(Arc<Mutex<Option<(Duration, Instant)>>>);
 

@@ -1,8 +1,9 @@
 //! Receives a snapshot.
 //!
-//! Invariant: openraft sees a snapshot only after every block of it was read and decoded. A damaged snapshot therefore
-//! causes a retry and does not stop this master, which keeps its present data until then.
-//! Deliberately not here: the file format (`snapshot.rs`).
+//! Invariant: openraft sees a snapshot only after all of its blocks have been read and decoded. A corrupt snapshot
+//! therefore causes a retry instead of stopping this master, which keeps its current data in the meantime.
+//!
+//! See `snapshot.rs` for the file format.
 
 use std::{
     path::{Path, PathBuf},
