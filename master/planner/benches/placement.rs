@@ -1,8 +1,7 @@
-//! `cargo bench -p skein-master-planner`: the scheduler's speed, on one thread and with synthetic nodes.
+//! `cargo bench -p skein-master-planner`: benchmarks the scheduler on one thread with synthetic nodes.
 //!
-//! Prints one line for each scenario, with its target. Results that do not depend on the machine are asserted: how many
-//! instances found a node, and how evenly they are spread.
-//! Deliberately not here: real traces (`skein simulate placement`).
+//! Prints one line per scenario, with its target. Machine-independent results are asserted: how many instances were
+//! placed, and how evenly they are spread. Use `skein simulate placement` for real traces.
 
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::expect_used)] // it measures
 

@@ -1,10 +1,10 @@
-//! Measures planner passes in a large cluster, and preemption from the request to the last placement.
+//! Benchmarks planner passes in a large cluster, and preemption from the request to the last placement.
 //!
 //! ```text
 //! cargo bench -p skein-master-planner --features testing --bench planner
 //! ```
 //!
-//! Deliberately not here: the scheduler alone (`placement`).
+//! See `placement` for a benchmark of the scheduler alone.
 
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::expect_used)] // it measures
 

@@ -1,9 +1,10 @@
 //! Decides which instances should exist and where they run. Pure functions turn the replicated state into commands.
 //!
-//! Invariant: no clock, no randomness, no map with random order, no I/O. The current time and new ids are arguments.
-//! Once a plan has been applied and agents report nothing new, the next plan is empty.
-//! Deliberately not here: the state and how commands change it (`skein-master-state`), the loops that call these
-//! functions (the `master` crate).
+//! Invariant: no clocks, randomness, unordered maps or I/O. The current time and new ids are arguments. Once a plan has
+//! been applied and agents report nothing new, the next plan is empty.
+//!
+//! See `skein-master-state` for the state and its commands, and the `master` crate for the loops that call these
+//! functions.
 
 pub mod liveness;
 pub mod node_loss;

@@ -1,19 +1,20 @@
-//! The failure detector: tracks when the leader last heard each node, and decides which nodes are alive.
+//! The failure detector: tracks each node's last heartbeat and decides which nodes are alive.
 //!
-//! A silent node is first Unknown, then Down. It becomes Ready again only when it is heard, also under a new leader. A
-//! new leader gives every node that was Ready one grace period, because agents need a moment to find it.
+//! A node that misses heartbeats first becomes Unknown, then Down. Only a heartbeat makes it Ready again, even under a
+//! new leader. A new leader gives every node that was Ready one grace period, because agents need time to find it.
 //!
-//! **The brake.** When many nodes fall silent within a minute (default: more than max(2, 20 %)), it is more likely that
-//! this master cannot reach them than that all of them failed. The leader holds them at Unknown, and nothing is moved.
-//! A held node is released when it is heard. All of them are released once so many have returned that the rest may
-//! really have failed; the rest is Down after one more grace period. An operator who knows that a node is dead can
-//! remove it (`DeleteNode` with force).
+//! **The brake.** When many nodes become unresponsive within a minute (default: more than max(2, 20 %)), it is more
+//! likely that this master cannot reach them than that they all failed. The leader holds them at Unknown and does not
+//! reschedule their instances. A held node is released when it sends a heartbeat. All held nodes are released once
+//! enough have returned that the rest may really have failed; the rest are marked Down after one more grace period. An
+//! operator who knows that a node is dead can remove it (`DeleteNode` with force).
 //!
-//! Nodes fall silent at slightly different times. The brake therefore counts late nodes, not only those that are due to
-//! be Down: when the first of many is due, the others are already late.
+//! Nodes stop responding at slightly different times. The brake therefore counts all late nodes, not only those about
+//! to be marked Down: by the time the first of many is due, the others are already late.
 //!
-//! Invariant: pure. `now` is the time since any fixed moment, from a monotonic clock.
-//! Deliberately not here: heartbeats themselves (sessions), the reaction to a lost node (`orchestrator`).
+//! Invariant: this module is pure. `now` is a monotonic time, measured from any fixed point.
+//!
+//! Heartbeats arrive through the agents' sessions. See `orchestrator` for what happens when a node is lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,7 @@ use skein_common::{
 };
 use skein_master_state::{command::LivenessChange, state::ClusterState};
 
-/// Limits that decide when a silent node is Unknown, Down or held.
+/// Thresholds that determine when an unresponsive node is Unknown, Down or held.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LivenessConfig {
     /// Interval between two heartbeats of a node; longer in large clusters.
@@ -44,7 +45,7 @@ pub struct LivenessConfig {
     pub brake_nodes: u32,
     /// … and more than this share of all that were alive …
     pub brake_percent: u32,
-    /// … fall silent within this time.
+    /// … become unresponsive within this time.
     pub brake_window: Duration,
 }
 
@@ -64,7 +65,7 @@ impl Default for LivenessConfig {
 }
 
 impl LivenessConfig {
-    /// The heartbeat interval that agents are told: the configured one, or a longer one in large clusters.
+    /// The heartbeat interval sent to agents: the configured interval, or a longer one in large clusters.
     #[must_use]
     pub fn heartbeat(&self, nodes: usize) -> Duration {
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
@@ -161,12 +162,13 @@ impl FailureDetector {
         self.held.remove(&node);
     }
 
-    /// Sets the nodes whose container engine does not answer. They are not reported as heard meanwhile.
+    /// Sets the nodes whose container engine is unresponsive. Their heartbeats are not reported while this lasts.
     pub fn know_silent_engines(&mut self, nodes: BTreeSet<NodeId>) {
         self.silent_engines = nodes;
     }
 
-    /// Judges all nodes by what was heard so far. Nodes that joined since the last call count as just heard.
+    /// Evaluates all nodes against the heartbeats received so far. Nodes that joined since the last call count as
+    /// having just sent one.
     pub fn judge(&mut self, state: &ClusterState, now: Duration) -> Judgement {
         self.follow(state, now);
         self.brake(state, now);

@@ -1,8 +1,10 @@
-//! Decides which replicas go on with their last backup on another node, because the one with their volumes is lost.
+//! Decides which replicas are restored from their latest backup on another node after the node with their volumes is
+//! lost.
 //!
-//! Invariant: pure. A replica moves only if its service asks for it, its node has been down for long enough, and its last
-//! backup is recent enough. Replicas that move at the same time all find room.
-//! Deliberately not here: when a node is down (`liveness`), and the restore itself (`volumes` in the `master` crate).
+//! Invariant: this module is pure. A replica moves only if its service opts in, its node has been down long enough, and
+//! its latest backup is recent enough. Replicas that move at the same time all fit on their new nodes.
+//!
+//! See `liveness` for when a node is down, and `volumes` in the `master` crate for the restore.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +31,7 @@ pub struct LostReplica {
     pub home: NodeId,
     /// Since when the node is down.
     pub since: Timestamp,
-    /// The node on which it goes on, or why it has to wait.
+    /// The node that the replica moves to, or the reason why it must wait.
     pub target: Result<NodeId, String>,
 }
 
@@ -41,7 +43,8 @@ struct Waiting<'a> {
     known: ReplicaBackups,
 }
 
-/// Returns the replicas that go on elsewhere now, and those whose users have to learn why they cannot.
+/// Returns the replicas that move to another node now, and the replicas whose users must be notified of why they
+/// cannot.
 #[must_use]
 pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
     let waiting: Vec<_> = state.pending().filter_map(|instance| waits(state, instance, now)).collect();

@@ -1,15 +1,14 @@
-//! Decides when a pool asks its provider for a node, and when it returns one.
+//! Decides when a pool requests a node from its provider and when it releases one.
 //!
-//! The leader's controller compares the state with the machines that the providers list, and proposes
-//! [`PoolStep`]s. It then makes the calls that the *committed* records require ([`PoolController::due`]). Its
-//! own memory (since when a node is idle, which calls it has made) is lost with the leadership. The next
-//! leader waits a little longer, and repeats no call, because it reads the provider's list first.
+//! The leader's controller compares the state with the machines that the providers list, and proposes [`PoolStep`]s. It
+//! then makes the calls that the *committed* records require ([`PoolController::due`]). Its in-memory state (how long a
+//! node has been idle, which calls it has made) is lost on a leader change. The next leader waits slightly longer, and
+//! does not duplicate a call because it reads the provider's list first.
 //!
-//! Invariant: no I/O. Placement on nodes that do not exist yet is tried with the real planner on a copy of
-//! the state (`trial`). Between growing and shrinking a pool there is a cooldown, unless a user asks for the
-//! change.
-//! Deliberately not here: what a step changes (`apply/pool` in `master/state`), how a provider is called
-//! (`master/src/provider`).
+//! Invariant: no I/O. Placement on nodes that do not exist yet is simulated with the real planner on a copy of the
+//! state (`trial`). A cooldown separates scaling a pool up from scaling it down, unless a user requests the change.
+//!
+//! See `apply/pool` in `master/state` for the effect of a step, and `master/src/provider` for the provider calls.
 
 mod follow;
 mod grow;
@@ -38,7 +37,7 @@ pub use self::{
     simulate::{Simulated, SimulatedPool, simulate},
 };
 
-/// Prefixes of the failure texts of provider calls.
+/// Prefixes of the error messages for failed provider calls.
 pub const LIST: &str = "list: ";
 pub const CREATE: &str = "create: ";
 
@@ -225,8 +224,8 @@ impl PoolController {
         (silent > 0).then(|| format!("{silent} nodes do not answer"))
     }
 
-    /// Returns the provider calls that the committed records require. Each call is remembered, and repeated only after
-    /// its timeout. `free` tells whether the provider of a pool can be called now.
+    /// Returns the provider calls that the committed records require. Each call is tracked, and is retried only after
+    /// its timeout. `free` reports whether a pool's provider can be called now.
     pub fn due(
         &mut self,
         state: &ClusterState,

@@ -1,13 +1,14 @@
-//! Plans what happens next: which instances to create, stop or remove, and where new ones run.
+//! Plans which instances to create, stop or remove, and where new ones run.
 //!
-//! `plan` is level-triggered: it looks at the state, never at what changed, and returns everything that is missing. A
-//! plan that is lost or rejected therefore costs only another pass. Once a plan has been applied and agents report
-//! nothing new, the next plan is empty.
+//! `plan` is level-triggered: it examines the state rather than the changes, and returns everything that is missing. A
+//! lost or rejected plan therefore costs only another pass. Once a plan has been applied and agents report nothing new,
+//! the next plan is empty.
 //!
-//! Invariant: a pure function of state, time and ids. A slot has at most one live instance, except while a successor
-//! starts beside the instance that it replaces. Any other instance is placed only when no earlier instance of its slot
-//! can still run elsewhere, unless the node of that instance is down.
-//! Deliberately not here: the choice of node (`scheduler`), which nodes are alive (`liveness`).
+//! Invariant: the plan is a pure function of state, time and ids. A slot has at most one live instance, except while a
+//! successor starts alongside the instance that it replaces. Any other instance is placed only when no earlier instance
+//! of its slot can still be running elsewhere, unless that instance's node is down.
+//!
+//! See `scheduler` for node selection and `liveness` for failure detection.
 
 mod dependencies;
 mod draft;

@@ -1,5 +1,5 @@
-//! Properties over random histories of users, agents and planners. The rules hold after each command, and equal input
-//! gives equal plans. When the faults stop, the cluster converges to the desired state.
+//! Property tests over random histories of users, agents and planners. The invariants hold after each command, and
+//! plans are deterministic. Once the faults stop, the cluster converges to the desired state.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,12 +1,13 @@
 //! Chooses a node for each instance: filter, score, select.
 //!
-//! Instances of one service and generation are placed as a group (see `rank`). Nodes are filtered once for each group,
-//! and only what a placement changed is checked again. Results that several groups share (constraints, domains of
-//! labels, costs of equal needs) are computed once in a pass.
+//! Instances of the same service and generation are placed as a group (see `rank`). Nodes are filtered once per group,
+//! and only what a placement changed is rechecked. Results that several groups share (constraints, label domains, costs
+//! of identical requirements) are computed once per pass.
 //!
-//! Invariant: placements of this pass count at once. No placement exceeds a node's free resources, uses a port twice or
-//! breaks a hard rule. Equal input gives equal placements; ties go to the lower node id.
-//! Deliberately not here: which instances should exist (`orchestrator`).
+//! Invariant: a placement is immediately visible to the rest of the pass. No placement exceeds a node's free resources,
+//! uses a port twice or violates a hard rule. Placement is deterministic; ties go to the lower node id.
+//!
+//! See `orchestrator` for which instances should exist.
 
 mod device;
 mod explain;
@@ -75,7 +76,7 @@ pub struct Item {
     pub pinned: Option<NodeId>,
     /// It is pinned because its local volumes are on that node.
     pub is_home: bool,
-    /// Nodes with a former copy of its local volumes, on which it must not run.
+    /// Nodes with a stale copy of its local volumes, on which it must not run.
     pub former_copies: BTreeSet<NodeId>,
     /// Nodes where this slot failed recently, latest last. They are used only when no other node is left.
     pub failed_on: Vec<NodeId>,

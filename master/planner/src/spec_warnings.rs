@@ -1,8 +1,9 @@
-//! Warnings about specs that are accepted but cannot run on the cluster as it is now.
+//! Warnings about specs that are accepted but cannot run on the current cluster.
 //!
-//! Invariant: a warning changes no decision. Nodes that are down or drained count as well, because they may
+//! Invariant: a warning never affects a decision. Nodes that are down or drained are also considered, because they may
 //! return.
-//! Deliberately not here: why an instance is pending (`scheduler`), which specs are refused (`common`).
+//!
+//! See `scheduler` for why an instance is pending and `common` for which specs are rejected.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +19,7 @@ use skein_master_state::state::{ClusterState, acts};
 /// Few instances can serve sooner than this.
 const LEAST_HOLD: Duration = Duration::from_secs(10);
 
-/// Returns one sentence for each warning, beginning with the field. Nodes are not checked while there are none.
+/// Returns one sentence per warning, prefixed with the field. Node checks are skipped while the cluster has no nodes.
 #[must_use]
 pub fn spec_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     let mut words = Vec::new();

@@ -1,6 +1,6 @@
-//! The small test cluster of `skein-master-state`, together with the planner.
+//! The small test cluster from `skein-master-state`, combined with the planner.
 //!
-//! Deliberately not here: faults (the simulator), anything a master process needs.
+//! Use the simulator for fault injection.
 
 use skein_common::InstanceId;
 pub use skein_master_state::testing::*;
@@ -18,10 +18,10 @@ pub trait Planning {
     /// Runs one pass of the planner and applies it. Returns whether it changed anything.
     fn step(&mut self) -> bool;
 
-    /// Runs passes of the planner until nothing is left to do.
+    /// Runs planner passes until nothing is left to do.
     ///
     /// # Panics
-    /// If it never ends.
+    /// If the planner does not converge.
     fn plan_out(&mut self);
 
     /// Runs planner and agents in turns, until neither has anything left to do.

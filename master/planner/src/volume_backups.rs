@@ -1,7 +1,8 @@
-//! Decides which replicas are due for a backup of their volumes.
+//! Decides which replicas are due for a volume backup.
 //!
-//! Invariant: pure. Everything follows from the state, so a new leader makes up for backups that were missed.
-//! Deliberately not here: making backups (`volumes` in the `master` crate), and how many run at a time.
+//! Invariant: the result is a pure function of the state, so a new leader catches up on missed backups.
+//!
+//! See `volumes` in the `master` crate for how backups are taken and how many run concurrently.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ pub struct DueBackup {
     pub since: Timestamp,
 }
 
-/// The replicas that are due, those that have waited longest first. A replica that is not ready has to become so first:
-/// its programs may still be preparing their data.
+/// The replicas that are due, longest waiting first. A replica must be ready first, because its processes may still be
+/// preparing their data.
 #[must_use]
 pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
     let mut found = BTreeMap::new();

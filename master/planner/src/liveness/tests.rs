@@ -1,4 +1,4 @@
-//! Nodes that fall silent and return, second by second.
+//! Second-by-second tests of nodes that miss heartbeats and return.
 
 use super::*;
 use crate::testing::Cluster;

@@ -1,8 +1,8 @@
 //! Updates the records of pool nodes: what the provider lists, which nodes have joined or are empty, and which never
-//! arrived.
+//! joined.
 //!
-//! Invariant: nothing is concluded from a list that is older than the decision. A node whose agent is heard is never
-//! considered gone, whatever the provider lists.
+//! Invariant: no conclusion is drawn from a list that predates the decision. A node whose agent sends heartbeats is
+//! never considered gone, regardless of what the provider lists.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,9 +1,9 @@
-//! Decides how many nodes to request: for instances that find no room, for predicted demand, for a minimum, or for a
-//! size set by hand.
+//! Decides how many nodes to request: for instances that do not fit on any node, for predicted demand, for a pool's
+//! minimum, or for a manually set size.
 //!
-//! A trial run shows which instances a new node would help. Of the pools that help, the one with the highest priority
-//! is chosen, then the cheapest for each placed instance, then the one that wastes least. Nodes that are on their way
-//! count as present. A node that is about to be removed is kept before another one is requested.
+//! A trial run shows which instances a new node would allow to be placed. The pools that would help are ranked by
+//! priority, then by cost per placed instance, then by wasted capacity. Nodes that are being provisioned count as
+//! available. Canceling the removal of a node is preferred to requesting another one.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -36,7 +36,7 @@ pub struct Growth {
     pub keeps: Vec<PoolStep>,
     /// Number of instances that no pool can help.
     pub unplaced: usize,
-    /// Why a pool that could help is not asked.
+    /// Why no node is requested from a pool that could help.
     pub notes: BTreeMap<PoolId, String>,
 }
 

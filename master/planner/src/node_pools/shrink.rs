@@ -1,8 +1,8 @@
-//! Finds nodes that can be removed, because their instances fit elsewhere with headroom.
+//! Finds nodes that can be removed because their instances fit elsewhere with headroom.
 //!
 //! Invariant: a node is not removed if that would leave a placed instance without a node, if it runs a job or holds
-//! local volumes, or while a machine is on its way. Nor is it removed during the cooldown after growing, unless a user
-//! wants fewer nodes.
+//! local volumes, or while a machine is being provisioned. Nor is it removed during the cooldown after a scale-up,
+//! unless a user requests fewer nodes.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -28,7 +28,7 @@ pub struct Idle {
     pub node: String,
     /// It is removed after it was not needed for this long, …
     pub quiet: Duration,
-    /// … or at once, because a user wants fewer nodes.
+    /// … or immediately, because a user requested fewer nodes.
     pub at_once: bool,
     pub reason: String,
 }

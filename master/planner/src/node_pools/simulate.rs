@@ -1,7 +1,7 @@
-//! Predicts what pools would do now, optionally with other pools or more replicas, on a copy of the state.
+//! Predicts what pools would do now, optionally with different pools or more replicas, on a copy of the state.
 //!
-//! Invariant: the decisions are those of [`Growth`] and of `shrink`. A provider that has not reported anything is
-//! assumed to work, and batches and quiet times are left out.
+//! Invariant: [`Growth`] and `shrink` make the decisions. A provider that has not reported anything is assumed to work.
+//! Batching and quiet periods are ignored.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,7 +20,7 @@ const MOST_PASSES: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Simulated {
     pub pools: Vec<SimulatedPool>,
-    /// Instances that would still find no room.
+    /// Instances that would still not fit on any node.
     pub unplaced: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Which pools get or lose nodes, and what prevents it; as tables.
+//! Table tests of which pools gain or lose nodes, and what prevents it.
 
 mod chaos;
 mod identity;

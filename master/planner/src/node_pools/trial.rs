@@ -1,7 +1,7 @@
-//! Tries out more or fewer nodes: runs the real planner on a copy of the state.
+//! Simulates adding or removing nodes by running the real planner on a copy of the state.
 //!
-//! Invariant: placement is never guessed. Agents do nothing in a trial, so no instance ends and no job
-//! completes. The only result is which instances have a node.
+//! Invariant: placement is never estimated. Agents do nothing in a trial, so no instance exits and no job completes.
+//! The only result is which instances have a node.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -118,8 +118,8 @@ impl Trial {
         }
     }
 
-    /// Wanted instances without a node. Those of services that run on every node do not count, because they need their
-    /// own node.
+    /// Desired instances without a node. Instances of global services do not count, because each needs one specific
+    /// node.
     pub(super) fn unplaced(&self) -> BTreeSet<InstanceId> {
         let pending = self.dry_run.state.pending();
         let pending = pending.filter(|i| i.desired == Desired::Run && !matches!(i.slot, Slot::Node(_)));

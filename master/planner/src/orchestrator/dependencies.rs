@@ -1,10 +1,11 @@
-//! Tells whether the services that a service depends on (`depends_on`) are there.
+//! Determines whether a service's dependencies (`depends_on`) are satisfied.
 //!
-//! Only the first instances of a generation wait. Once a service was released it is not held back again:
-//! restarts, replacements and scaling continue whatever happens to its dependencies.
+//! Only the first instances of a generation wait. Once a service has been released it is not blocked again: restarts,
+//! replacements and scaling proceed regardless of its dependencies.
 //!
-//! Invariant: a pure function of the state.
-//! Deliberately not here: holding instances back (`draft`), the release (`apply` in `master/state`).
+//! Invariant: the result is a pure function of the state.
+//!
+//! See `draft` for how instances are held back, and `apply` in `master/state` for the release.
 
 use skein_common::{
     instance::{Desired, Instance, Phase},

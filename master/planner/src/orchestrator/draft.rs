@@ -1,7 +1,7 @@
-//! The plan under construction: collects what the parts of the planner have decided so far.
+//! The plan under construction: collects the decisions that the planner has made so far.
 //!
-//! Invariant: at most [`MAX_PARTS`] parts of a kind, so that one plan stays a small log entry. The next pass plans what
-//! was cut.
+//! Invariant: a plan has at most [`MAX_PARTS`] parts of each kind, so that its log entry stays small. The next pass
+//! plans the remainder.
 
 mod queue;
 
@@ -157,7 +157,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Stops the instance, unless it has ended by the time the plan is applied.
+    /// Stops the instance, unless it has terminated by the time the plan is applied.
     pub(super) fn evict(&mut self, instance: &Instance, reason: String) {
         if !self.ends(instance.id) && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);

@@ -1,7 +1,6 @@
-//! Runs the planner on a copy of the state, with agents that carry out every assignment at once.
+//! Runs the planner on a copy of the state, with simulated agents that execute every assignment immediately.
 //!
-//! Invariant: all decisions are the planner's. Failures of agents, such as an image that cannot be pulled,
-//! are not predicted.
+//! Invariant: the real planner makes all decisions. Agent failures, such as a failed image pull, are not predicted.
 
 pub mod changes;
 
@@ -119,10 +118,10 @@ impl DryRun {
     }
 }
 
-/// Lets the planner begin to work with a restored state, and returns the state after that.
+/// Runs the planner on a restored state, and returns the resulting state.
 ///
 /// # Errors
-/// Returns the rules that are violated, before or after that.
+/// Returns the invariants that are violated before or after planning.
 pub fn restored(state: &ClusterState, now: Timestamp) -> Result<ClusterState, Vec<Broken>> {
     check(state)?;
     let mut dry_run = DryRun::new(state, now);

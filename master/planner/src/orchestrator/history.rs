@@ -1,7 +1,8 @@
-//! Decides which ended instances are kept, how long a failing slot waits, and when a deleted service is gone.
+//! Decides which terminated instances are retained, how long a failing slot backs off, and when a deleted service is
+//! finally removed.
 //!
-//! Invariant: at most [`KEPT`] ended records for each slot. No record is removed while an agent may still hold the
-//! instance.
+//! Invariant: at most [`KEPT`] terminated records are retained per slot. No record is removed while an agent may still
+//! hold the instance.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use skein_master_state::state::Service;
 use super::{draft::Draft, slots::Slots};
 use crate::scheduler::BACKOFF_TRUST;
 
-/// Ended instances kept for a slot that is in use, with their containers' logs.
+/// Number of terminated instances retained, with their container logs, for a slot that is in use.
 pub const KEPT: usize = 2;
 /// Wait after the first failure in a slot; doubles with each further failure in a row.
 pub const BACKOFF_START: Duration = Duration::from_secs(10);
@@ -54,7 +55,7 @@ pub(super) fn retry(failed: &Instance, now: Timestamp) -> Retry {
     Retry { not_before, failures, explanation, moves_to: None }
 }
 
-/// Ends all instances of a deleted service. The service is gone when no reachable node holds a part of it.
+/// Stops all instances of a deleted service. The service is removed once no reachable node holds any part of it.
 pub(super) fn delete(draft: &mut Draft<'_>, service: &Service) {
     let state = draft.state;
     let mut left = false;
@@ -75,8 +76,8 @@ pub(super) fn delete(draft: &mut Draft<'_>, service: &Service) {
     }
 }
 
-/// Removes ended records above the limit, and those of slots that are no longer used. A finished job keeps its records,
-/// so that its output can be read.
+/// Removes terminated records above the limit, and the records of slots that are no longer used. A finished job keeps
+/// its records, so that its output can be read.
 pub(super) fn trim(draft: &mut Draft<'_>, slots: &Slots<'_>) {
     let is_over = slots.service.job.as_ref().is_some_and(|run| run.phase != JobPhase::Running);
     for (held, records) in slots.all() {

@@ -1,14 +1,15 @@
-//! Runs services to completion: decides which slots to start, and when the job is over.
+//! Runs services to completion: decides which slots to start and when the job is finished.
 //!
-//! A slot is done when its instance ended with exit code 0. Failures are counted over all slots: restarts in place, and
-//! instances that were given up. The counts are stored in the instances themselves (`failures`, `attempt`), so a new
-//! leader continues them.
+//! A slot is done when its instance exits with code 0. Failures are counted across all slots, and include in-place
+//! restarts and abandoned instances. The counts are stored in the instances (`failures`, `attempt`), so they survive a
+//! leader change.
 //!
-//! An instance that has started may finish, even on a node that is cordoned, drained or no longer suitable. Only the
-//! deadline of a drain stops it. Its slot then starts again elsewhere, without counting a failure.
+//! An instance that has started may run to completion, even on a node that is cordoned, drained or no longer suitable.
+//! Only a drain's deadline stops it. Its slot then restarts elsewhere, which does not count as a failure.
 //!
-//! Invariant: never more than `parallelism` live instances. A job that is over starts nothing.
-//! Deliberately not here: restarts in place (the agent), what a verdict changes (`apply`).
+//! Invariant: a job never has more than `parallelism` live instances, and a finished job starts none.
+//!
+//! The agent performs in-place restarts. See `apply` for the effect of a verdict.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,10 @@
-//! Decides whether a service runs as its spec says. Deployments wait for this answer.
+//! Decides whether a service is running as specified. Deployments wait for this result.
 //!
-//! Invariant: a pure function of the state, so every master gives the same answer. It refers to the current generation
-//! of the service. A client that waits for an earlier one sees from the number that another change has replaced it.
-//! Deliberately not here: the reaction to it (`rollout`, `slots`), counts for users (`master`, `grpc/view`).
+//! Invariant: readiness is a pure function of the state, so all masters agree on it. It refers to the service's current
+//! generation. A client that is waiting for an earlier generation can see from the number that another change has
+//! superseded it.
+//!
+//! See `rollout` and `slots` for how the planner reacts, and `grpc/view` in `master` for the counts that users see.
 
 use skein_common::{
     instance::{Desired, Instance, Phase, Slot},
@@ -20,15 +22,15 @@ use super::{dependencies, slots::suits, stranded::is_given_up};
 pub enum DeploymentStatus {
     /// Wait.
     Converging,
-    /// Go on.
+    /// Proceed.
     Healthy,
-    /// Give up: only a user can change it.
+    /// Stop waiting: only a user can resolve this.
     Failed,
-    /// Look at the canaries, then promote them or go back.
+    /// Inspect the canaries, then promote them or roll back.
     AwaitingPromotion,
 }
 
-/// What keeps a service from running as its spec says.
+/// What prevents a service from running as specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     Deleting,
@@ -47,7 +49,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// A stable name for programs; it never changes.
+    /// A stable, machine-readable name that never changes.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -68,7 +70,7 @@ impl Cause {
     }
 }
 
-/// Why a service does not run as its spec says. Without an obstacle, it does.
+/// Why a service is not running as specified. If there is no obstacle, it is.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Readiness {
     pub obstacle: Option<Obstacle>,

@@ -1,14 +1,15 @@
 //! Moves running instances to better nodes while a rebalancing run is active (`Settings::rebalance`).
 //!
-//! A move replaces an instance: start-first if its service allows that, else stop-first. Moves under way are recognised
-//! by their instances (`Instance::moves_to`), so a new leader neither forgets a move nor makes it twice. The pace is
-//! that of a rollout: `parallelism` instances of a service at a time, never more than `max_unavailable` missing, and
-//! `max_moves` in the whole cluster. A service is left alone while its rollout is under way or some of its instances
-//! are not Ready.
+//! A move replaces an instance: start-first if its service allows it, otherwise stop-first. Moves in progress are
+//! recorded in their instances (`Instance::moves_to`), so a new leader neither loses nor duplicates a move. Moves are
+//! paced like a rollout: `parallelism` instances of a service at a time, at most `max_unavailable` unavailable, and at
+//! most `max_moves` across the cluster. A service is skipped while its rollout is in progress or any of its instances
+//! is not Ready.
 //!
-//! Invariant: each move gains at least the threshold, and takes away nothing that an earlier move gained
-//! (`scheduler/rebalance_moves`). A run therefore ends, and another one right after it finds nothing to do.
-//! Deliberately not here: which moves are worth it (`scheduler/rebalance_moves`).
+//! Invariant: each move gains at least the threshold and never undoes the gain of an earlier move. A run therefore
+//! terminates, and a second run immediately afterwards has nothing to do.
+//!
+//! See `scheduler/rebalance_moves` for how moves are selected.
 
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ fn go_on(draft: &mut Draft<'_>, run: &RebalanceRun, config: &RebalanceConfig) {
     shifts.iter().for_each(|shift| begin(draft, shift));
 }
 
-/// The moves that the next pass begins, if it has nothing else to do.
+/// The moves that the next pass starts, if it has nothing else to do.
 pub(super) fn next(state: &ClusterState, now: Timestamp) -> Vec<RebalanceMove> {
     let settings = state.settings();
     let Some(run) = &settings.rebalance else { return Vec::new() };

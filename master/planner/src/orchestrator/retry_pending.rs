@@ -1,11 +1,12 @@
-//! Chooses which pending instances are worth another try after a change.
+//! Selects the pending instances that are worth retrying after a change.
 //!
-//! Most pending instances still cannot be placed, so trying them all in every pass would waste time. Room
-//! appears only where an instance ended or is stopping, and on nodes that changed.
+//! Most pending instances still cannot be placed, so retrying all of them in every pass would waste time. Capacity
+//! becomes available only where an instance has terminated or is stopping, and on nodes that changed.
 //!
-//! Invariant: an instance that could be placed, or could preempt others, is tried. The next pass over
-//! everything finds what this filter overlooks, for example an affinity rule that was removed.
-//! Deliberately not here: whether one of these nodes can take the instance (`scheduler/quick_check`).
+//! Invariant: an instance that could be placed, or could preempt others, is retried. The next full pass catches
+//! anything that this filter misses, such as a removed affinity rule.
+//!
+//! See `scheduler/quick_check` for whether a changed node can accept an instance.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ pub(super) struct RetryFilter<'a> {
     /// From this priority on, an instance may preempt one of these services, because one of their instances became
     /// Ready or was created.
     displaces_from: Option<u8>,
-    /// Nodes that may have new room.
+    /// Nodes that may have gained free capacity.
     pub(super) nodes: BTreeSet<NodeId>,
 }
 

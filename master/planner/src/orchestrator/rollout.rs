@@ -1,19 +1,20 @@
-//! Replaces instances that are outdated: they run an older generation, or their node is being drained or no longer
+//! Replaces outdated instances: those that run an older generation, or whose node is being drained or no longer
 //! satisfies the constraints.
 //!
-//! Pending instances are replaced at once, because nothing is lost. So are instances that are not Ready on a node they
-//! must leave. Any other instance is replaced only while no more than `max_unavailable` are missing: first those that
-//! are not Ready, then those that must leave their node, then the lowest slot. A new generation is started in
-//! `parallelism` instances at a time, and not while others are not Ready. An instance that must leave its node does not
-//! wait for that. It waits only while `parallelism` successors are starting beside their predecessors.
+//! Pending instances are replaced immediately, because nothing is lost. So are instances that are not Ready and must
+//! leave their node. Any other instance is replaced only while at most `max_unavailable` are unavailable: first those
+//! that are not Ready, then those that must leave their node, then by ascending slot. A new generation is rolled out
+//! `parallelism` instances at a time, and not while other instances are not Ready. An instance that must leave its node
+//! is exempt from this. It waits only while `parallelism` successors are starting alongside their predecessors.
 //!
-//! Stop-first stops the old instance and creates the new one, which waits for it. Start-first creates the new instance
-//! beside the old one, which stops when the new one is Ready. A slot that had no instance before and cannot get one now
-//! (`stranded`) does not hold up an update.
+//! Stop-first stops the old instance and creates the new one, which waits for the old one to exit. Start-first creates
+//! the new instance alongside the old one, which is stopped when the new one is Ready. A slot that had no instance
+//! before and cannot get one now (`stranded`) does not block an update.
 //!
-//! Invariant: a rollout never leaves fewer than desired − `max_unavailable` instances Ready. Its progress is visible in
-//! the instances themselves, so a new leader continues it. Only verdicts (`rollout_outcome`) are stored.
-//! Deliberately not here: whether the rollout succeeds (`rollout_outcome`), what a verdict changes (`apply`).
+//! Invariant: a rollout never leaves fewer than desired − `max_unavailable` instances Ready. Its progress is derived
+//! from the instances, so a new leader resumes it. Only verdicts are stored.
+//!
+//! See `rollout_outcome` for how a verdict is reached and `apply` for its effect.
 
 use skein_common::{
     instance::Slot,

@@ -1,10 +1,10 @@
-//! Decides whether a rollout succeeds or fails: canaries, failed instances, the progress deadline,
-//! completion.
+//! Decides whether a rollout succeeds or fails: canaries, failed instances, the progress deadline, and completion.
 //!
-//! A failure is an instance of the new generation that failed, could not start or was restarted since the
-//! rollout began or was last resumed. Slots are counted, not instances.
+//! A failure is an instance of the new generation that has failed, could not start or has been restarted since the
+//! rollout started or was last resumed. Failures are counted per slot, not per instance.
 //!
-//! Invariant: a pure function of state and time. Each outcome is given once, because `apply` stores it.
+//! Invariant: the outcome is a pure function of state and time. Each outcome is emitted once, because `apply` stores
+//! it.
 
 use std::time::Duration;
 

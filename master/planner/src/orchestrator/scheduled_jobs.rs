@@ -1,10 +1,12 @@
-//! Decides when a job with a schedule is due, and which of its runs are kept.
+//! Decides when a scheduled job is due, and which of its runs are retained.
 //!
-//! Only the latest due time that has not been decided on is proposed; earlier ones are skipped. At most one run
-//! therefore begins, however long there was no leader and however far a clock jumped.
+//! Only the latest unhandled due time is proposed; earlier ones are skipped. At most one run therefore starts, no
+//! matter how long the cluster had no leader or how far a clock jumped.
 //!
-//! Invariant: a scheduled service has no instances of its own. A time up to the last decided one is never due again.
-//! Deliberately not here: whether a run begins beside current ones (`apply` decides this with the state at that time).
+//! Invariant: a scheduled service has no instances of its own. A time at or before the last handled due time is never
+//! due again.
+//!
+//! Whether a run may overlap with active runs is decided by `apply`, against the state at that time.
 
 use std::cmp::Reverse;
 

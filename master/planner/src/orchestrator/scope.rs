@@ -1,7 +1,7 @@
-//! Limits a planner pass to what a change can affect. This saves time, and never changes what is decided.
+//! Limits a planner pass to what a change can affect. This saves time and never changes a decision.
 //!
-//! An instance that found no node is tried again only after a change that could help (`retry_pending`). The explanations
-//! of other pending instances may therefore describe an earlier state, until the next pass over everything.
+//! An instance that could not be placed is retried only after a change that could help (`retry_pending`). The
+//! explanations of other pending instances may therefore be stale until the next full pass.
 
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
@@ -11,13 +11,13 @@ use skein_common::{
 };
 use skein_master_state::state::{Change, ClusterState, Service};
 
-/// The services to plan for, and the nodes that may have new room.
+/// The services to plan for, and the nodes that may have gained free capacity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
     All,
     Only {
         services: BTreeSet<ServiceId>,
-        /// An instance ended on these nodes.
+        /// Nodes on which an instance terminated.
         freed: BTreeSet<NodeId>,
         /// These nodes joined, left or changed.
         nodes: BTreeSet<NodeId>,

@@ -1,11 +1,11 @@
-//! Tracks the slots of one service: which instance holds each slot, which slots are missing, and which are too many.
+//! Tracks the slots of one service: which instance holds each slot, and which slots are missing or surplus.
 //!
-//! A replicated service has as many held slots as replicas, with the lowest free numbers. A global service has one slot
-//! for every node that takes part. An instance that ended as its restart condition allows keeps its slot (completed).
-//! An instance that failed is replaced by a successor.
+//! A replicated service holds one slot per replica, using the lowest free numbers. A global service has one slot per
+//! eligible node. An instance that exited in a way that its restart condition allows keeps its slot (completed). A
+//! failed instance is replaced by a successor.
 //!
-//! Invariant: a slot has at most one holder. An instance on a node that is down holds no slot, except in a global
-//! service, whose slot *is* the node.
+//! Invariant: a slot has at most one holder. An instance on a node that is down does not hold a slot, except in a
+//! global service, where the slot *is* the node.
 
 use std::{
     collections::BTreeSet,
@@ -64,7 +64,7 @@ struct SlotRecord<'a> {
 pub(super) enum Hold<'a> {
     Free,
     Live(Record<'a>),
-    /// Ended as its restart condition allows, so it is not replaced.
+    /// Exited in a way that its restart condition allows, so it is not replaced.
     Completed(Record<'a>),
     Failed(Record<'a>),
     /// An instance that this plan creates.
@@ -72,7 +72,7 @@ pub(super) enum Hold<'a> {
 }
 
 impl<'a> Slots<'a> {
-    /// Reads the slots, and gives up the instances on nodes that are down.
+    /// Reads the slots, and abandons the instances on nodes that are down.
     pub(super) fn of(draft: &mut Draft<'a>, service: &'a Service) -> Self {
         let state = draft.state;
         let node = |instance: &Instance| instance.node.and_then(|node| state.node(node)).map(AsRef::as_ref);
@@ -93,7 +93,7 @@ impl<'a> Slots<'a> {
         Self { service, records, slots, begun: BTreeSet::new() }
     }
 
-    /// All records of the slot, including those of ended instances.
+    /// All records of the slot, including terminated instances.
     pub(super) fn records(&self, slot: Slot) -> &[Record<'a>] {
         let range = self.get(slot).map(|record| record.range.clone());
         range.and_then(|range| self.records.get(range)).unwrap_or_default()
@@ -208,7 +208,7 @@ impl<'a> Slots<'a> {
         self.create(draft, slot, Retry::default());
     }
 
-    /// Starts an instance of the current generation beside the holder. After failures, it waits for their backoff.
+    /// Starts an instance of the current generation alongside the holder. After failures, it waits for their backoff.
     pub(super) fn succeed(&mut self, draft: &mut Draft<'a>, slot: Slot, reason: &str) {
         let generation = self.generation(slot);
         let Some(record) = self.find(slot) else { return };
@@ -260,7 +260,7 @@ impl<'a> Slots<'a> {
         record.hold = Hold::Free;
     }
 
-    /// Failures of the slot's latest instance of the current generation. If it was stopped before it could end, its
+    /// Failures of the slot's latest instance of the current generation. If it was stopped before it could exit, its
     /// successor continues the count.
     pub(super) fn failures_before(&self, slot: Slot) -> u32 {
         let records = self.get(slot).and_then(|record| self.records.get(record.range.clone()));

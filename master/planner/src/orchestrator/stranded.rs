@@ -1,11 +1,12 @@
-//! Finds slots that should have an instance, but that no plan can give one now.
+//! Finds slots that should have an instance but that no plan can currently fill.
 //!
-//! A rollout does not wait for them, because a single full node would keep all other instances at the old version
-//! forever. It does wait for as many as it took away itself. Otherwise a version that fits on no node would take away
-//! one instance after the other.
+//! A rollout does not wait for these slots, because one full node would otherwise keep all other instances on the old
+//! version forever. It does wait for as many slots as it emptied itself. Otherwise a version that does not fit on any
+//! node would take down the instances one by one.
 //!
-//! Invariant: a pure function of state and time.
-//! Deliberately not here: how a rollout treats them (`rollout`), why no node takes them (`scheduler`).
+//! Invariant: the result is a pure function of state and time.
+//!
+//! See `rollout` for how these slots are handled and `scheduler` for why they cannot be placed.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use super::{
 /// it have stopped by then (Docker's default grace period is 10 s).
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Whether a rollout is under way and the instance has waited this long for nothing but a node.
+/// Whether a rollout is in progress and the instance has waited this long solely for a node.
 pub(super) fn has_no_room(draft: &mut Draft<'_>, slots: &Slots<'_>, pending: &Record<'_>) -> bool {
     if !slots.service.rollout.as_ref().is_some_and(Rollout::is_under_way) {
         return false;
@@ -47,8 +48,8 @@ pub(super) fn has_no_room(draft: &mut Draft<'_>, slots: &Slots<'_>, pending: &Re
     due <= draft.now
 }
 
-/// How many instances are missing because of the rollout. Slots can change places: one that had no room may take the
-/// room of another that was stopped for its update.
+/// How many instances are missing because of the rollout. Slots can swap places: a slot that did not fit may take the
+/// capacity of another that was stopped for its update.
 pub(super) fn taken_away(slots: &Slots<'_>) -> usize {
     let Some(since) = slots.service.rollout.as_ref().map(Rollout::disrupts_since) else { return 0 };
     let (mut lost, mut gained) = (0, 0);

@@ -1,4 +1,4 @@
-//! Scenarios of the planner on a small cluster whose agents carry out every assignment.
+//! Planner scenarios on a small cluster whose agents execute every assignment.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! Tracks how much of each device of a node is free, and chooses the devices for an instance.
+//! Tracks the free capacity of each device on a node, and selects the devices for an instance.
 //!
-//! Invariant: whole numbers only. The tightest suitable devices are taken, the lowest number first.
+//! Invariant: integer arithmetic only. Devices are selected by best fit, then by lowest number.
 
 use std::{collections::BTreeMap, rc::Rc};
 

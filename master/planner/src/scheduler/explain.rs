@@ -1,6 +1,6 @@
-//! Explains a placement: the nodes that each filter removed, and the best nodes with the terms of their scores.
+//! Explains a placement: the nodes that each filter eliminated, and the best nodes with a breakdown of their scores.
 //!
-//! Invariant: the nodes come from the ranking that decides about placements, in the order in which they would be taken.
+//! Invariant: the nodes come from the same ranking as real placements, in the order in which they would be selected.
 //! Nothing is placed.
 
 use std::collections::BTreeMap;

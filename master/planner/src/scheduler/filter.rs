@@ -1,8 +1,9 @@
-//! Decides which nodes can take an instance. Every filter names its reason, which is shown for pending instances
-//! (`explain`).
+//! Decides which nodes can run an instance. Each filter has a reason, which is shown for pending instances (`explain`).
 //!
-//! Invariant: a filter looks at one node and one need. The first filter that refuses gives the reason.
-//! Deliberately not here: rules between nodes (`topology`).
+//! Invariant: a filter considers one node and one instance's requirements. The first filter that rejects a node
+//! supplies the reason.
+//!
+//! See `topology` for rules that span nodes.
 
 use std::{fmt, rc::Rc};
 
@@ -37,7 +38,7 @@ pub(super) enum Refusal {
     Exclusive(String),
     /// Its local volumes are on the node of this name.
     AwayFromData(String),
-    /// The node has a former copy of its local volumes.
+    /// The node has a stale copy of its local volumes.
     FormerCopy,
     /// The slot belongs to another node.
     OtherSlot,
@@ -68,7 +69,7 @@ pub(super) fn filling(
         .or_else(|| host_ports(room, need, ports))
 }
 
-/// Whether [`filling`] refuses nothing.
+/// Whether the node passes [`filling`].
 pub(super) fn has_room(room: &Room<'_>, need: &Need<'_>, ports: &PortBook<'_>) -> bool {
     resources(room, need).is_none()
         && pids(room, need, 0).is_none()

@@ -1,8 +1,9 @@
-//! The nodes as one pass sees them: free resources, columns for fast scans, and domains of labels.
+//! One pass's view of the nodes: free resources, columns for fast scans, and label domains.
 //!
-//! Invariant: a column matches its room; code that changes a room calls [`Fleet::touch`]. Positions follow the order of
-//! node ids.
-//! Deliberately not here: which node is best (`score`).
+//! Invariant: the columns match each node's free capacity; code that changes the capacity calls [`Fleet::touch`].
+//! Positions are ordered by node id.
+//!
+//! See `score` for how nodes are compared.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -107,7 +108,7 @@ impl<'a> Fleet<'a> {
         self.rooms.binary_search_by_key(&node, |room| room.node.id).ok()
     }
 
-    /// Updates everything that depends on a room after it has changed.
+    /// Updates everything derived from a node's `Room` after it has changed.
     pub(super) fn touch(&mut self, position: usize) {
         let before = self.order_key(position);
         self.refresh(position);

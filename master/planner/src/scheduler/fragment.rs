@@ -1,13 +1,13 @@
-//! The `balanced` strategy: chooses the node whose free resources stay most useful for what usually runs in this
-//! cluster.
+//! The `balanced` strategy: chooses the node whose free resources remain most useful for the cluster's typical
+//! workload.
 //!
-//! The mix describes what the cluster runs, as classes of equal needs with their shares. What is free on a node, but
-//! could not be used by any number of instances of a class, is stranded for that class. The fragmentation of a node is
-//! the expected stranded amount over the mix. An instance goes to the node where the fragmentation grows least. This
-//! follows Weng et al., "Beware of Fragmentation", ATC'23. The paper asks whether one instance finds room; asking how
-//! many find room also shows that CPU runs out before the devices do.
+//! The mix describes that workload as classes of identical requirements, each with its share. Free capacity on a node
+//! that no number of instances of a class could use is stranded for that class. A node's fragmentation is the expected
+//! stranded capacity over the mix. An instance is placed on the node where fragmentation increases least. This follows
+//! Weng et al., "Beware of Fragmentation", ATC'23. The paper considers whether one instance fits; counting how many fit
+//! also detects that CPU runs out before the devices do.
 //!
-//! Invariant: the classes and their order depend on the mix alone.
+//! Invariant: the classes and their order depend only on the mix.
 
 use std::collections::BTreeMap;
 
@@ -106,7 +106,7 @@ impl Mix {
         self.seen = fleet.changed.len();
     }
 
-    /// How much the fragmentation grows; infinite where there is no room.
+    /// The increase in fragmentation; infinite if the instance does not fit.
     pub(super) fn cost(&self, fleet: &Fleet<'_>, need: &Need<'_>, position: usize) -> f64 {
         let room = &fleet.rooms[position];
         let after = self.choose(room, need, fleet.largest());

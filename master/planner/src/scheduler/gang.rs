@@ -1,28 +1,29 @@
-//! Places all instances of a group, or none.
+//! Gang scheduling: places all instances of a group, or none.
 //!
-//! The group is placed like any other. When one of its instances finds no room, the pass returns to its state before
-//! the attempt. An ordinary group therefore pays nothing, and a gang costs one copy of the pass.
+//! The group is placed like any other. If one of its instances does not fit, the pass is rolled back to its state
+//! before the attempt. Ordinary groups therefore have no overhead, and a gang costs one copy of the pass.
 //!
-//! Invariant: instances are preempted only if that makes room for all that are missing. The room that was found is then
-//! kept for the gang in this pass.
-//! Deliberately not here: which instances form a gang (`orchestrator`).
+//! Invariant: instances are preempted only if that frees enough capacity for all missing members. That capacity is then
+//! reserved for the gang for the rest of the pass.
+//!
+//! See `orchestrator` for which instances form a gang.
 
 use super::{Decision, Group, Placed, Preemption, Scheduler};
 
 /// Why a gang was not placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unfit {
-    /// How many instances would have found room.
+    /// How many instances would have fit.
     pub fit: usize,
     /// What the others lack.
     pub explanation: String,
-    /// The preemptions that make room for the whole gang; empty if that is impossible.
+    /// The preemptions that free enough capacity for the whole gang; empty if that is impossible.
     pub preemptions: Vec<Preemption>,
 }
 
 impl<'a> Scheduler<'a> {
     /// # Errors
-    /// If not all instances find room; then none is placed.
+    /// If any instance does not fit, in which case none is placed.
     pub fn place_all(&mut self, group: &Group<'a>) -> Result<Vec<Placed>, Unfit> {
         let before = self.clone();
         let (mut placed, mut lacking) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! What the instances of a group need from a node, prepared for checking many nodes.
+//! A group's requirements for a node, preprocessed for checking many nodes.
 
 use skein_common::{
     Resources,

@@ -1,10 +1,10 @@
 //! Tracks which host ports are in use on each address, and assigns ports to instances.
 //!
-//! Nodes with the same address share its ports, so ports are tracked by address. The search for a dynamic port begins
-//! at a number that is derived from the instance's id. A replacement therefore begins elsewhere, and a port that a
-//! foreign process holds is not tried twice in a row.
+//! Nodes with the same address share its ports, so ports are tracked by address. The search for a dynamic port starts
+//! at a number derived from the instance id. A replacement therefore starts elsewhere, and a port held by an unrelated
+//! process is not tried twice in a row.
 //!
-//! Invariant: a port is assigned once per address and protocol.
+//! Invariant: a port is assigned at most once per address and protocol.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +39,7 @@ impl<'a> PortBook<'a> {
             || self.taken.get(address).is_some_and(|taken| taken.contains(&(protocol, port)))
     }
 
-    /// Whether enough dynamic ports are free for those of these specs that need one.
+    /// Whether enough dynamic ports are free for the specs that need one.
     pub(super) fn has_dynamic(&self, address: &str, wanted: &[PortSpec]) -> bool {
         let used = self.state.host_port_count(address) + self.taken.get(address).map_or(0, BTreeSet::len);
         // Nearly always true, and cheap: it assumes that all ports in use are in the dynamic range.

@@ -1,8 +1,8 @@
-//! Chooses which instances are preempted for one that finds no room: as few as possible, the least important first.
+//! Selects the instances to preempt for one that does not fit: as few as possible, lowest priority first.
 //!
-//! Invariant: the priority of a victim is lower by at least the cluster's preemption gap. Every victim is needed:
-//! without any one of them, the instance would not fit. A service loses no more instances than its disruption limit
-//! allows. Preemption only helps against a lack of resources, not against rules, ports and constraints.
+//! Invariant: a victim's priority is lower by at least the cluster's preemption gap. The set of victims is minimal: if
+//! any of them were spared, the instance would not fit. A service loses no more instances than its disruption limit
+//! allows. Preemption resolves only resource shortages, not conflicts with rules, ports or constraints.
 
 use std::{
     cmp::Reverse,
@@ -79,21 +79,23 @@ pub(super) struct Preemptions<'a> {
 type Key = (u8, usize, u32);
 
 impl<'a> Scheduler<'a> {
-    /// Excludes instances that the current plan ends. They cannot be preempted, and count as missing in their services.
+    /// Excludes instances that the current plan stops. They cannot be preempted, and count as missing in their
+    /// services.
     #[must_use]
     pub fn without(mut self, ending: &BTreeSet<InstanceId>) -> Self {
         self.preemptions.gone.extend(ending);
         self
     }
 
-    /// Makes room for up to `wanted` instances of the group, one on each node. There are fewer results when there are
-    /// too few victims, or when instances that are already stopping will make room. Where room is being made, this pass
-    /// places nothing of lower priority.
+    /// Frees capacity for up to `wanted` instances of the group, one per node. There are fewer results if there are too
+    /// few victims, or if instances that are already stopping will free the capacity. This pass places nothing of lower
+    /// priority on a node where capacity is being freed.
     pub fn preempt(&mut self, group: &Group<'a>, wanted: usize) -> Vec<Preemption> {
         self.make_room(group, wanted).1
     }
 
-    /// Like `preempt`. The first value is the number of instances for which stopping instances already make room.
+    /// Like `preempt`. The first value is the number of instances for which stopping instances are already freeing
+    /// capacity.
     pub(super) fn make_room(&mut self, group: &Group<'a>, wanted: usize) -> (usize, Vec<Preemption>) {
         let Some(threshold) = self.threshold(group) else { return (0, Vec::new()) };
         let work = self.work(group);
@@ -105,7 +107,7 @@ impl<'a> Scheduler<'a> {
         (making.len(), found)
     }
 
-    /// Makes room for one instance of the group on each of these nodes.
+    /// Frees capacity for one instance of the group on each of these nodes.
     pub fn preempt_on(&mut self, group: &Group<'a>, nodes: &[NodeId]) -> Vec<Preemption> {
         let Some(threshold) = self.threshold(group) else { return Vec::new() };
         let work = self.work(group);
@@ -182,7 +184,7 @@ impl<'a> Scheduler<'a> {
         *promised = (*promised).max(priority);
     }
 
-    /// Whether room is being made there for an instance of higher priority.
+    /// Whether capacity is being freed on that node for a higher-priority instance.
     pub(super) fn is_promised(&self, position: usize, need: &Need<'_>) -> bool {
         let promised = &self.preemptions.promised;
         !promised.is_empty() && promised.get(&position).is_some_and(|to| *to > need.policy.priority)
@@ -331,7 +333,7 @@ fn candidates<'a>(state: &'a ClusterState, fleet: &Fleet<'_>) -> Vec<Vec<Candida
     all
 }
 
-/// The priority in the service's latest spec: a changed priority needs no new instances.
+/// The priority in the service's latest spec. Changing the priority does not require new instances.
 pub(super) fn priority(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> u8 {
     state.service(instance.service).map_or(spec.placement.priority, |s| s.spec.placement.priority)
 }

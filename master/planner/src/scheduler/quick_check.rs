@@ -1,8 +1,8 @@
-//! Checks whether a changed node could take a pending instance, before the scheduler tries to place it again.
+//! Checks whether a changed node could accept a pending instance, before the scheduler retries the placement.
 //!
-//! Invariant: the answer is "no" only when a full attempt would place nothing, preempt nothing and reserve
-//! nothing.
-//! Deliberately not here: which nodes have changed (`orchestrator/retry_pending`).
+//! Invariant: the check fails only if a full attempt would not place, preempt or reserve anything.
+//!
+//! See `orchestrator/retry_pending` for which nodes count as changed.
 
 use std::collections::BTreeSet;
 

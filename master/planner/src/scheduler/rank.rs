@@ -1,11 +1,11 @@
-//! Ranks the nodes that can take a group's instances, best first.
+//! Ranks the nodes that can run a group's instances, best first.
 //!
-//! Nodes that look the same to all rules over labels share one bucket, a heap ordered by score. A placement changes the
-//! score of one node and the counts of a few domains, so an instance costs O(buckets + log nodes). A few instances
-//! without such rules are placed by a scan instead.
+//! Nodes that are equivalent under all label rules share one bucket, a heap ordered by score. A placement changes the
+//! score of one node and the counts of a few domains, so each instance costs O(buckets + log nodes). Small groups
+//! without such rules are placed by a linear scan instead.
 //!
-//! Invariant: an offered node has room and breaks no rule. A node that was refused for lack of room stays refused,
-//! because room only shrinks while a group is placed.
+//! Invariant: a returned node has enough capacity and violates no rule. A node that was rejected for lack of capacity
+//! stays rejected, because capacity only decreases while a group is placed.
 
 use std::{
     cmp::Reverse,
@@ -163,7 +163,7 @@ impl Scheduler<'_> {
         })
     }
 
-    /// The best node without a former copy of the item's volumes. Such items are rare, so all nodes are compared.
+    /// The best node without a stale copy of the item's volumes. Such items are rare, so all nodes are compared.
     pub(super) fn best_without_copy(&self, work: &Work<'_>, item: &Item) -> Option<usize> {
         let price = self.price(work);
         let eligible = work.eligible.positions.iter().map(|position| *position as usize);

@@ -1,16 +1,16 @@
 //! Finds moves of running instances that improve the cluster: better spread, more even load, or empty nodes.
 //!
-//! A service has a list of domains to be spread over: hard spread rules, preferences, nodes. A move must
-//! improve the first of them that it changes. A move for the load must not worsen any of them. No move
-//! therefore undoes another one, and the moves come to an end, because each one reduces a number that cannot
-//! fall for ever:
-//! - for spread, the sum of the squares of the counts of a domain;
-//! - for load, the list of node loads in descending order, compared like words in a dictionary;
-//! - for instances without reservations, the sum of the squares of their number on each node.
+//! A service has an ordered list of domains to spread across: hard spread rules, preferences, nodes. A move must
+//! improve the first of them that it changes, and a move for load must not worsen any of them. No move therefore undoes
+//! another. The process terminates because each move reduces a quantity that cannot decrease forever:
+//! - for spread, the sum of the squared counts of a domain;
+//! - for load, the list of node loads in descending order, compared lexicographically;
+//! - for instances without reservations, the sum of their squared counts per node.
 //!
-//! Invariant: whole numbers only. Hard rules hold for a move as they do for a placement. Resources that a
-//! move frees are not given to another move.
-//! Deliberately not here: when a move may begin (`orchestrator/rebalance`).
+//! Invariant: integer arithmetic only. Hard rules apply to a move as they do to a placement. Resources freed by one
+//! move are not allocated to another.
+//!
+//! See `orchestrator/rebalance` for when a move may start.
 
 use std::{cmp::Reverse, collections::BTreeMap, rc::Rc};
 
@@ -44,7 +44,7 @@ pub struct Candidate {
     pub movable: bool,
 }
 
-/// The goal of the moves, and how many may begin.
+/// The goal of the moves, and how many may start.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
     pub goal: RebalanceGoal,
@@ -103,7 +103,7 @@ struct NodeLoads {
 }
 
 impl<'a> Scheduler<'a> {
-    /// Returns the moves that can begin now, in the order in which they should begin.
+    /// Returns the moves that can start now, in the order in which they should start.
     pub fn shift(&mut self, services: &[ServiceInstances<'a>], pace: Pace) -> Vec<RebalanceMove> {
         let mut field = self.field(services);
         let mut sides: Vec<ServiceMoves<'a>> = Vec::new();

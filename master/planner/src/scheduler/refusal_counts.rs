@@ -1,6 +1,6 @@
 //! Explains why no node was found, for example "3 nodes: 2 insufficient memory, 1 drained".
 //!
-//! Invariant: the text depends on the counts alone, so an unchanged cluster gives the same text and causes no new
+//! Invariant: the message depends only on the counts, so an unchanged cluster yields the same message and no new
 //! commit.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use skein_common::resources::ResourceKind;
 
 use super::{Item, Scheduler, filter::Refusal, work::Work};
 
-/// Number of nodes by the reason for which they were refused.
+/// Number of rejected nodes, by reason.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     counts: BTreeMap<Refusal, usize>,

@@ -1,13 +1,12 @@
-//! Compares the nodes that can take an instance.
+//! Compares the nodes that can run an instance.
 //!
-//! `score = ω₁·priority + ω₂·resources + ω₃·constraints`: the priority belongs to the instance and orders the queue. It
-//! is the same on every node, so the other two terms decide between nodes. The weights differ by orders of magnitude:
-//! the user's preferences come before the strategy of the cluster.
+//! `score = ω₁·priority + ω₂·resources + ω₃·constraints`. The priority belongs to the instance and orders the queue. It
+//! is the same on every node, so the other two terms decide between nodes. The weights differ by orders of magnitude,
+//! so that the user's preferences take precedence over the cluster's strategy.
 //!
-//! Invariant: only scores use floats, and equal input gives equal floats. Ties go to the node that has the image, then
-//! to the one with the lower measured load, then to the one with fewer instances, then to the lower id. Recent failures
-//! of the slot are compared before the score. Each recent failure of the service costs as much as one more instance of
-//! it.
+//! Invariant: only scores use floating point, and they are deterministic. Ties go to the node that has the image, then
+//! to the lower measured load, then to the node with fewer instances, then to the lower id. Recent failures of the slot
+//! are compared before the score. Each recent failure of the service costs as much as one additional instance of it.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,4 @@
-//! Filters, scores and groups, as tables.
+//! Table tests of filters, scores and groups.
 
 use skein_common::{
     node::{Availability, Liveness},

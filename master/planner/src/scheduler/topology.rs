@@ -1,9 +1,9 @@
-//! Rules between nodes: spread, affinity and replicas per node, by node or by label.
+//! Rules that span nodes: spread, affinity and replicas per node, either by node or by label.
 //!
-//! Counts are kept for each domain and updated with every placement of the pass. Nodes that look the same to all rules
-//! over labels share one [`Tuple`]. Rules over nodes are checked node by node.
+//! Counts are kept per domain and updated with every placement in the pass. Nodes that are equivalent under all label
+//! rules share one [`Tuple`]. Per-node rules are checked for each node individually.
 //!
-//! Invariant: a hard rule that holds before a placement holds after it.
+//! Invariant: a hard rule that holds before a placement still holds after it.
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -191,8 +191,8 @@ impl Topology {
         self.labels.iter().map(|domains| domains.of[position]).collect()
     }
 
-    /// Updates the counts after an instance of the group was placed there. Returns whether a node that was refused
-    /// before may now be suitable.
+    /// Updates the counts after an instance of the group was placed there. Returns whether a node that was previously
+    /// rejected may now be suitable.
     pub(super) fn placed(&mut self, position: usize) -> bool {
         let domains: Vec<u32> = self.labels.iter().map(|domains| domains.of[position]).collect();
         let domain_of = |scope| match scope {

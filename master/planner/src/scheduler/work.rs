@@ -1,4 +1,4 @@
-//! The data for placing one group: its need, the nodes that pass the standing filters, and its rules.
+//! The working data for placing one group: its requirements, the nodes that pass the static filters, and its rules.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

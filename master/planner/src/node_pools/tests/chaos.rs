@@ -1,8 +1,8 @@
-//! Random histories: users scale, leaders fail between any two steps, calls fail or are carried out in part, and
-//! machines come late or never.
+//! Randomized histories: users scale services, leaders fail between any two steps, calls fail or partially succeed, and
+//! machines join late or never.
 //!
-//! Invariant after each step: never more machines than the maximum, none removed below the minimum, none deleted while
-//! instances are on it, and no name used twice. When the faults stop, every instance has a node and idle nodes are
+//! Invariant after each step: no pool exceeds its maximum, no machine is removed below the minimum or deleted while it
+//! has instances, and no name is used twice. Once the faults stop, every instance has a node and idle nodes are
 //! removed.
 
 use super::*;

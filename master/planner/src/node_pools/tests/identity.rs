@@ -1,4 +1,4 @@
-//! Names of pools, and which machine belongs to a record.
+//! Tests pool names and the matching of machines to records.
 
 use super::*;
 

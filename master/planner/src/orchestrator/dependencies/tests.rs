@@ -1,4 +1,4 @@
-//! Start order of dependent services, and that it only applies to the first instances.
+//! Tests the start order of dependent services, and that it applies only to the first instances.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,9 @@
-//! Decides which pending instances get a node and in which order, and explains why the others keep waiting.
+//! Decides which pending instances are placed and in what order, and explains why the others remain pending.
 //!
-//! Invariant: an instance gets a node only when no other instance of its slot can still run elsewhere, except the one
-//! that it starts beside.
-//! Deliberately not here: the choice of node (`scheduler`), which instances should exist (`slots`, `rollout`, `job`).
+//! Invariant: an instance is placed only when no other instance of its slot can still be running elsewhere, except the
+//! one that it starts alongside.
+//!
+//! See `scheduler` for node selection, and `slots`, `rollout` and `job` for which instances should exist.
 
 use std::{
     cmp::Reverse,
@@ -109,8 +110,8 @@ pub fn explain(
 }
 
 impl<'a> Draft<'a> {
-    /// Places pending instances that may find a node: the highest priority first, then the oldest. An instance that
-    /// finds no room may preempt others.
+    /// Places the pending instances that may now fit: highest priority first, then oldest first. An instance that does
+    /// not fit may preempt others.
     pub(in crate::orchestrator) fn schedule(&mut self, scope: &Scope, measured: &BTreeMap<NodeId, u16>) {
         let chances = RetryFilter::of(self.state, scope);
         let mut groups = self.waiting(&chances);

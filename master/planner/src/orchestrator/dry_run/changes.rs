@@ -1,10 +1,9 @@
-//! Predicts what a change of services does to the instances of the whole cluster, for `skein plan`.
+//! Predicts how a change to services affects instances across the cluster, for `skein plan`.
 //!
-//! It compares the result of a dry run with the present state. Rollouts are followed to their end, or until
-//! they wait for a user, in at most [`MOST_BATCHES`] batches. The work therefore grows with the number of
-//! instances, not with its square.
+//! The result of a dry run is compared with the current state. Rollouts are simulated until they complete or wait for a
+//! user, in at most [`MOST_BATCHES`] batches, so the cost is linear rather than quadratic in the number of instances.
 //!
-//! Invariant: nothing is proposed; all decisions are the planner's.
+//! Invariant: nothing is proposed, and the real planner makes all decisions.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -46,7 +45,7 @@ pub struct Fate {
 pub enum What {
     Created,
     Replaced,
-    /// It makes room for a more important instance, and returns where there is room.
+    /// It is preempted by a higher-priority instance, and is rescheduled where there is capacity.
     Preempted,
     Removed,
     /// It finds no node, or waits for something.

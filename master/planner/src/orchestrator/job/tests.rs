@@ -1,4 +1,4 @@
-//! Jobs: every slot runs once, no more than allowed at a time, failures are counted, and every job ends.
+//! Tests jobs: every slot runs once, parallelism is respected, failures are counted, and every job finishes.
 
 use std::time::Duration;
 

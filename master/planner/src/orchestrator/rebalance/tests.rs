@@ -1,4 +1,4 @@
-//! Which instances are moved, at which pace, and that a rebalancing ends.
+//! Tests which instances are moved, at what pace, and that rebalancing terminates.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! One slot has no instance: the others are updated, unless the update itself is the cause.
+//! Tests that one empty slot does not block an update of the others, unless the update itself emptied it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Which ports are assigned.
+//! Tests port assignment.
 
 use skein_common::service::{Publish, ServiceSpec};
 

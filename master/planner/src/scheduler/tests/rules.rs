@@ -1,4 +1,4 @@
-//! Rules between nodes, devices, strategies and preemption: tables and properties.
+//! Table and property tests of topology rules, devices, strategies and preemption.
 
 use std::{collections::BTreeMap, time::Duration};
 
