@@ -1,8 +1,9 @@
-//! Users, tokens, the keys of nodes, and secrets: what the cluster stores about access, and the commands that change it.
+//! Users, tokens, node keys and secrets: the cluster's access control data, and the commands that change it.
 //!
-//! Invariant: no token and no content of a secret is stored in plain text. Tokens and keys are stored as digests, secrets
-//! are encrypted before they are proposed.
-//! Deliberately not here: which caller may do what (`authorization`), cryptography (`skein-security`).
+//! Invariant: tokens and secret values are never stored in plaintext. Tokens and keys are stored as digests, and
+//! secrets are encrypted before they are proposed.
+//!
+//! See `authorization` for permissions and `skein-security` for cryptography.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -29,7 +30,7 @@ pub struct AccessState {
     pub secrets: OrdMap<String, Arc<Secret>>,
     /// Masters accept no connection in plain text. False while a cluster that had no key is being secured.
     pub requires_tls: bool,
-    /// The pin of the cluster key, which encrypts all secrets; `None` = that of the first one, which was never replaced.
+    /// The pin of the cluster key that encrypts all secrets; `None` = the original key, which has never been rotated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_key: Option<Digest>,
     /// The unlock key of the masters, encrypted with the cluster key; `None` = their key files are in plain text.
@@ -92,7 +93,7 @@ pub struct NodeKey {
     pub next: Option<Digest>,
 }
 
-/// A secret with its versions, the newest last. Old versions stay while a stored spec refers to them.
+/// A secret with its versions, oldest first. Old versions are kept while a stored spec refers to them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
     pub name: String,
@@ -109,7 +110,7 @@ pub struct SecretVersion {
     pub set_at: Timestamp,
     /// Encrypted with the cluster key.
     pub sealed: Content,
-    /// A keyed hash of the content, which tells whether a new version differs.
+    /// A keyed hash of the content, used to detect whether a new version differs.
     pub fingerprint: Digest,
 }
 
@@ -171,10 +172,10 @@ pub enum AccessCommand {
     DeleteSecret {
         name: String,
     },
-    /// Ends connections in plain text for good.
+    /// Permanently disables plaintext connections.
     RequireTls,
-    /// Replaces the cluster key, or continues to do so. All masters hold the new one already, and it also decrypts what the
-    /// former one encrypted.
+    /// Rotates the cluster key, or continues a rotation. All masters already hold the new key, which also decrypts data
+    /// encrypted with the old key.
     ReplaceClusterKey {
         /// [`AccessState::cluster_key`] and [`AccessState::unlock_key`] before.
         former: Option<Digest>,
@@ -184,7 +185,7 @@ pub enum AccessCommand {
         secrets: Vec<SealedVersion>,
         unlock_key: Option<Content>,
     },
-    /// Locks the key files of the masters, or unlocks them for good.
+    /// Locks the masters' key files, or permanently unlocks them.
     SetUnlockKey {
         /// [`AccessState::cluster_key`] when the unlock key was encrypted.
         cluster_key: Option<Digest>,
@@ -193,7 +194,7 @@ pub enum AccessCommand {
 }
 
 impl Secret {
-    /// The newest version. A stored secret has at least one.
+    /// The latest version. A stored secret has at least one.
     #[must_use]
     pub fn newest(&self) -> Option<&SecretVersion> {
         self.versions.last()

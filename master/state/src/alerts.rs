@@ -1,8 +1,9 @@
-//! The replicated part of alerting: the configuration, the state of each alert, silences, and the log of notifications.
+//! The replicated part of alerting: the configuration, the state of each alert, silences, and the notification log.
 //!
-//! Invariant: alerts, notifications and silences are replicated, measurements are not. A new leader therefore neither
-//! forgets an alert nor notifies it twice.
-//! Deliberately not here: rules, expressions and notifications (`skein-master-metrics`).
+//! Invariant: alerts, notifications and silences are replicated; measurements are not. A new leader therefore neither
+//! loses an alert nor sends its notification twice.
+//!
+//! See `skein-master-metrics` for rules, expressions and notifications.
 
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use skein_common::{
     alert::{Alert, AlertConfig, AlertPhase, GroupKey, LabelSet, NotifiedState, Silence},
 };
 
-/// Maximum number of alerts. Further ones do not begin.
+/// Maximum number of alerts. Additional alerts are not created.
 pub const MAX_ALERTS: usize = 5_000;
-/// Maximum number of silences, including those that have ended.
+/// Maximum number of silences, including expired ones.
 pub const MAX_SILENCES: usize = 1_000;
 
 /// The replicated state of alerting.
@@ -27,7 +28,7 @@ pub struct Alerts {
     pub(crate) modified_revision: Revision,
     pub(crate) alerts: OrdMap<LabelSet, Arc<Alert>>,
     pub(crate) silences: OrdMap<SilenceId, Arc<Silence>>,
-    /// The log of notifications: what each receiver has been told about each group.
+    /// The notification log: what has been sent to each receiver about each group.
     pub(crate) told: OrdMap<GroupKey, Arc<NotifiedState>>,
 }
 
@@ -61,7 +62,7 @@ impl Alerts {
         self.alerts.values().filter(|alert| alert.phase == AlertPhase::Firing)
     }
 
-    /// Ordered by id. Silences are kept for a while after their end.
+    /// Ordered by id. Silences are kept for a while after they expire.
     pub fn silences(&self) -> impl Iterator<Item = &Arc<Silence>> {
         self.silences.values()
     }
@@ -71,13 +72,13 @@ impl Alerts {
         self.silences.get(&id)
     }
 
-    /// What the receiver of this group has been told.
+    /// What has been sent to this group's receiver.
     #[must_use]
     pub fn told_of(&self, group: &GroupKey) -> Option<&Arc<NotifiedState>> {
         self.told.get(group)
     }
 
-    /// What each receiver has been told.
+    /// What has been sent to each receiver.
     pub fn told(&self) -> impl Iterator<Item = (&GroupKey, &Arc<NotifiedState>)> {
         self.told.iter()
     }
@@ -92,7 +93,7 @@ pub struct AlertStep {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlertChange {
-    /// The expression holds. The alert fires at once when its rule has no `for`.
+    /// The expression is true. The alert fires immediately if its rule has no `for`.
     Begin { annotations: LabelSet, value: String, fires: bool },
     /// The expression has held for long enough.
     Fire { annotations: LabelSet, value: String },
@@ -102,7 +103,7 @@ pub enum AlertChange {
     Loud,
     /// The alert no longer fires. A pending alert is deleted.
     End { reason: String },
-    /// All receivers have been told that the alert has ended.
+    /// All receivers have been notified that the alert is resolved.
     Forget,
 }
 
@@ -122,9 +123,9 @@ pub struct Sent {
 pub struct AlertPass {
     pub steps: Vec<AlertStep>,
     pub sent: Vec<Sent>,
-    /// Groups that have ended or whose route is gone.
+    /// Groups that are resolved or whose route no longer exists.
     pub drop_groups: Vec<GroupKey>,
-    /// Silences that ended long ago.
+    /// Silences that expired long ago.
     pub drop_silences: Vec<SilenceId>,
 }
 

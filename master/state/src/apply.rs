@@ -1,14 +1,15 @@
 //! Applies commands to the state.
 //!
 //! # Determinism
-//! No clock, no randomness, no environment, no map with random order, no I/O, no floats: every master that applies the
-//! same log must always hold the same state. Times and ids are part of the command. Old commands must keep their
-//! meaning, so a new meaning needs a new variant.
+//! All masters that apply the same log must reach the same state, so this code must not use clocks, randomness, the
+//! environment, unordered maps, I/O or floating point. Times and ids are part of the command. Existing commands must
+//! keep their meaning, so new behavior requires a new variant.
 //!
-//! Invariant: every command is either applied as a whole or ends in a [`Rejection`] that changes nothing. Parts of a
-//! plan or of a report that no longer fit are skipped, because they are conclusions and not requests of a user.
-//! Deliberately not here: checks that need no state. The proposing master makes them (`command::validation`), because
-//! another version may have other rules.
+//! Invariant: a command is either applied atomically or fails with a [`Rejection`] that changes nothing. Outdated parts
+//! of a plan or report are skipped instead, because they are derived conclusions rather than user requests.
+//!
+//! Stateless checks belong in `command::validation`. Only the proposing master runs them, because another version may
+//! have different rules.
 
 mod access;
 mod alert;
@@ -59,8 +60,8 @@ struct Step<'a> {
 }
 
 impl ClusterState {
-    /// Applies the log entry at `revision`. Every command ends in an outcome or a [`Rejection`], which is the same on
-    /// every master.
+    /// Applies the log entry at `revision`. Every command results in an outcome or a [`Rejection`], which is the same
+    /// on every master.
     pub fn apply(&mut self, revision: Revision, command: &Command) -> Applied {
         self.revision = revision;
         self.time = self.time.max(command.at);

@@ -1,9 +1,10 @@
-//! Tracks which assignments each agent has received, and computes the next message for it.
+//! Tracks which assignments each agent has received, and computes the next message to send it.
 //!
-//! The first message of a session holds all assignments, every later one only the changes. An agent that misses a
-//! message asks for all of them again.
-//! Invariant: an assignment changes only in its `desired`, because ports and generation are chosen once. One comparison
-//! therefore finds every difference.
+//! The first message of a session contains all assignments, and later messages contain only changes. An agent that
+//! misses a message requests a full resync.
+//!
+//! Invariant: only the `desired` field of an assignment changes, because its ports and generation are chosen once. One
+//! comparison therefore finds every difference.
 
 use std::collections::BTreeMap;
 
@@ -72,8 +73,8 @@ impl SentAssignments {
         Some(AssignmentUpdate { term: self.term, generation: self.generation, content })
     }
 
-    /// Splits a message into several, each with about `most` bytes as measured by `size`, because agents refuse
-    /// messages above a limit. `update` must be the last message that was created.
+    /// Splits a message into several, each with about `most` bytes as measured by `size`, because agents reject
+    /// messages above a size limit. `update` must be the last message that was created.
     pub fn in_parts(
         &mut self,
         update: AssignmentUpdate,

@@ -1,9 +1,9 @@
 //! Decides whether a caller may propose a command.
 //!
-//! Invariant: the `match` over the kinds of command is exhaustive, so a new kind without a rule does not compile. A
-//! deployer needs the right to the stack of an object as it is *and* as it will be.
-//! Deliberately not here: which role a call needs before its command is known (`skein.v1.access` in the API's
-//! descriptors).
+//! Invariant: the `match` over command kinds is exhaustive, so a new kind without a rule does not compile. A deployer
+//! needs permission for an object's stack both before *and* after the change.
+//!
+//! See `skein.v1.access` in the API descriptors for the role that a call requires before its command is known.
 
 use std::collections::BTreeSet;
 
@@ -89,7 +89,7 @@ enum Need<'a> {
 /// Decides whether the caller may propose the command.
 ///
 /// # Errors
-/// [`Denied`] says what the caller lacks.
+/// [`Denied`] describes the permission that the caller lacks.
 pub fn authorize(caller: &Caller, state: &ClusterState, kind: &CommandKind) -> Result<(), Denied> {
     let user = match caller {
         Caller::Anybody | Caller::Root => return Ok(()),
@@ -108,7 +108,7 @@ pub fn authorize(caller: &Caller, state: &ClusterState, kind: &CommandKind) -> R
 /// Decides whether the caller may run commands in the containers of a service.
 ///
 /// # Errors
-/// [`Denied`] says what the caller lacks.
+/// [`Denied`] describes the permission that the caller lacks.
 pub fn authorize_exec(caller: &Caller, state: &ClusterState, id: ServiceId) -> Result<(), Denied> {
     match caller {
         Caller::Anybody | Caller::Root => Ok(()),

@@ -1,9 +1,10 @@
-//! Commands: everything that can change the cluster. Each command is one entry of the Raft log.
+//! Commands: everything that can change the cluster. Each command is one entry in the Raft log.
 //!
-//! Invariant: a command contains every id and time that it needs. Old commands must always remain loadable: new fields
-//! get `#[serde(default)]`, and variants are never renamed or removed. Masters of the last release must not get what they do
-//! not know: `compatibility` says from which level on a new kind or field is proposed.
-//! Deliberately not here: the effect of a command (`apply`).
+//! Invariant: a command contains every id and timestamp that it needs. Old commands must remain loadable: new fields
+//! get `#[serde(default)]`, and variants are never renamed or removed. Masters of the previous release must not receive
+//! anything that they do not support, so `compatibility` defines the feature level that a new kind or field requires.
+//!
+//! See `apply` for the effect of each command.
 
 mod compatibility;
 mod growth;
@@ -41,7 +42,7 @@ pub use self::{
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// Set when the caller wants repeated requests to be recognised.
+    /// Set if the caller wants retries to be deduplicated.
     pub request: Option<RequestKey>,
     /// The cluster's time. The proposer sets it when it proposes the command.
     pub at: Timestamp,
@@ -50,7 +51,7 @@ pub struct Command {
 }
 
 impl Command {
-    /// A command that no caller repeats. Its time is set when it is proposed.
+    /// A command that no caller retries. Its time is set when it is proposed.
     #[must_use]
     pub fn by(actor: Actor, kind: CommandKind) -> Self {
         Self { request: None, at: Timestamp::default(), actor, kind }
@@ -62,11 +63,11 @@ fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<ServiceSpec>
     ServiceSpec::deserialize(deserializer).map(Arc::new)
 }
 
-/// Identifies a repeated request. The same id with the same body returns the first answer.
+/// An idempotency key. A retry with the same id and body returns the original response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
     pub id: String,
-    /// Fingerprint of the request's body. The same id with a different body is refused.
+    /// Fingerprint of the request's body. The same id with a different body is rejected.
     pub fingerprint: u64,
 }
 
@@ -151,7 +152,7 @@ pub enum CommandKind {
         id: ConfigId,
         spec: Arc<ConfigSpec>,
     },
-    /// Refused while a stored spec refers to the config.
+    /// Rejected while a stored spec refers to the config.
     DeleteConfig {
         id: ConfigId,
     },
@@ -161,7 +162,7 @@ pub enum CommandKind {
         description: Arc<NodeDescription>,
         incarnation: u64,
         /// A node that is down, has the same name and was on the same machine. The agent has a new id because it lost
-        /// its data folder.
+        /// its data directory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replaces: Option<NodeId>,
     },
@@ -171,8 +172,8 @@ pub enum CommandKind {
         availability: Option<Availability>,
         /// Replaces the labels that were set through the API.
         labels: Option<BTreeMap<String, String>>,
-        /// Time limit of a drain. Remaining instances are then stopped without regard to disruption limits; zero = at
-        /// once.
+        /// The drain's timeout. Remaining instances are then stopped without regard to disruption limits; zero =
+        /// immediately.
         #[serde(default)]
         drain_within: Option<Duration>,
     },
@@ -202,7 +203,7 @@ pub enum CommandKind {
         goal: RebalanceGoal,
         service: Option<ServiceId>,
     },
-    /// No further moves begin.
+    /// No further moves are started.
     StopRebalance,
     /// The decisions of the autoscaler in one pass.
     Autoscale {
@@ -224,13 +225,13 @@ pub enum CommandKind {
         expected: Option<Revision>,
         spec: Arc<PoolSpec>,
     },
-    /// Keeps the pool at a fixed number of nodes until a given time; `None` = ends that.
+    /// Pins the pool to a fixed number of nodes until a given time; `None` unpins it.
     ScalePool {
         id: PoolId,
         expected: Option<Revision>,
         size: Option<ManualSize>,
     },
-    /// Deletes the pool. Refused while it has machines, unless `force` is set: the machines then stay with the
+    /// Deletes the pool. Rejected while it has machines, unless `force` is set: the machines then stay with the
     /// provider.
     DeletePool {
         id: PoolId,
@@ -249,7 +250,7 @@ pub enum CommandKind {
     CreateSilence {
         silence: Arc<Silence>,
     },
-    /// Ends the silence now.
+    /// Expires the silence immediately.
     ExpireSilence {
         id: SilenceId,
     },
@@ -259,8 +260,8 @@ pub enum CommandKind {
     Access(AccessCommand),
     /// Opens or finishes a recovery. Only clusters that were restored from a backup have it in their log.
     Recovery(RecoveryCommand),
-    /// Changes what is known about the backups of a replica. Masters of the last release end at this kind. It is proposed
-    /// only for services with a policy for backups, or when the settings say where backups are.
+    /// Changes a replica's backup records. Masters of the previous release exit when they encounter this kind, so it is
+    /// proposed only for services with a backup policy, or when the settings specify a backup location.
     Volumes(VolumeCommand),
 }
 
@@ -302,7 +303,7 @@ pub enum PoolChange {
     },
     /// The machine did not join in time, or the provider reports that it cannot be created.
     GiveUp,
-    /// Begin to remove the machine.
+    /// Start removing the machine.
     Cordon,
     /// Cancel the removal.
     Keep,
@@ -342,7 +343,7 @@ pub struct Plan {
     pub create: Vec<NewInstance>,
     pub place: Vec<Placement>,
     pub desire: Vec<DesiredChange>,
-    /// Records of ended instances that exceed the limit of the history.
+    /// Records of terminated instances that exceed the history limit.
     pub forget: Vec<InstanceId>,
     /// New explanations of why instances are pending.
     pub explain: Vec<Explanation>,
@@ -354,7 +355,7 @@ pub struct Plan {
     /// Conclusions about jobs.
     #[serde(default)]
     pub jobs: Vec<JobStep>,
-    /// Jobs that have ended and are no longer kept. Their services are deleted.
+    /// Jobs that have finished and are no longer retained. Their services are deleted.
     #[serde(default)]
     pub expire: Vec<ServiceId>,
     /// Conclusion about the rebalancing.
@@ -396,9 +397,9 @@ pub struct ScheduleStep {
     pub due: Timestamp,
     /// Number of earlier due times that were missed.
     pub passed: u32,
-    /// This due time was missed, too.
+    /// This due time was also missed.
     pub late: bool,
-    /// Id of the run, if one begins.
+    /// Id of the run, if one starts.
     pub run: ServiceId,
 }
 
@@ -513,7 +514,7 @@ pub struct DesiredChange {
     pub desired: Desired,
     /// The node is down. The slot counts as free, although the container may still run there.
     pub lost: bool,
-    /// Skip an instance that has ended by itself meanwhile. The slot of a job is then complete.
+    /// Skip an instance that has since exited on its own. A job's slot is then complete.
     #[serde(default)]
     pub only_live: bool,
     pub reason: String,
@@ -538,7 +539,7 @@ pub enum Outcome {
     Silence(SilenceId),
 }
 
-/// The state machine refuses the command. The refusal is deterministic: it is the same on every master.
+/// Why the state machine rejected a command. Rejections are deterministic: they are the same on every master.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("{kind} {id} does not exist")]

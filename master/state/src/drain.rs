@@ -1,9 +1,10 @@
-//! Decides when an instance that should stop may be stopped: as soon as no balancer sends requests to it any more.
+//! Connection draining: an instance that should stop may be stopped once no balancer sends it requests.
 //!
-//! Invariant: the wait is bounded. A balancer that does not answer delays the stop by at most
-//! [`SILENT_LIMIT`], a request in progress by at most the drain timeout of its service. Nothing of this is
-//! replicated: a new leader asks the balancers again.
-//! Deliberately not here: the messages to balancers and agents (`sessions` in the `master` crate).
+//! Invariant: the wait is bounded. An unresponsive balancer delays the stop by at most [`SILENT_LIMIT`], and a request
+//! in flight by at most its service's drain timeout. None of this is replicated; a new leader queries the balancers
+//! again.
+//!
+//! See `sessions` in the `master` crate for the messages to balancers and agents.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -74,7 +75,7 @@ struct Balancer {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Released {
     pub instances: Vec<InstanceId>,
-    /// The next time at which a wait ends without a message from a balancer.
+    /// The next time at which a wait times out, unless a balancer reports first.
     pub next: Option<Timestamp>,
 }
 
@@ -101,12 +102,12 @@ impl Drains {
         self.balancers.insert(node, Balancer { number, busy });
     }
 
-    /// The session of the balancer has ended. After it has reconnected, it must confirm again.
+    /// The balancer's session has closed. The balancer must confirm again after it reconnects.
     pub fn lost(&mut self, node: NodeId) {
         self.balancers.remove(&node);
     }
 
-    /// Whether the agent may be told to stop the instance.
+    /// Whether the agent may be instructed to stop the instance.
     #[must_use]
     pub fn may_stop(&self, instance: &Instance) -> bool {
         !is_leaving(instance) || self.leaving.get(&instance.id).is_some_and(|leaving| leaving.is_released)

@@ -1,8 +1,8 @@
-//! The stored form of the state and of commands: MessagePack with named fields.
+//! The storage encoding of the state and of commands: MessagePack with named fields.
 //!
-//! The compiler makes the code for a whole state anew for every type of input and output, which takes it seconds each
-//! time. So that code is made once, here, and every other crate calls it.
-//! Deliberately not here: files, checksums and encryption, which surround this form.
+//! The compiler monomorphizes the serialization code for the whole state once per reader and writer type, which takes
+//! seconds each time. The code is therefore instantiated once, here, and all other crates call it. The callers add file
+//! formats, checksums and encryption.
 
 use std::io::{self, Read, Write};
 
@@ -12,7 +12,7 @@ use crate::{ClusterState, Command};
 
 impl ClusterState {
     /// # Errors
-    /// Those of `out`, unchanged, so that a full disk can be recognised.
+    /// Errors from `out` are returned unchanged, so that a full disk can be detected.
     pub fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
         encode::write_named(&mut out, self).map_err(|error| match error {
             encode::Error::InvalidValueWrite(error) => error.into(),

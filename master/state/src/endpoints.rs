@@ -1,9 +1,11 @@
-//! Computes where requests to a service may go: the endpoints that the leader sends to every balancer.
+//! Computes where requests to a service may be routed: the endpoints that the leader sends to every balancer.
 //!
-//! Invariant: a function of the state. An endpoint is an instance that should run and is ready, on a node that is not
-//! down. An instance that should stop is no endpoint any more, so balancers stop using it before it is stopped. Neither is
-//! one that has yet to read its data from a backup: clients would find an empty database.
-//! Deliberately not here: the choice of an endpoint for a request (`balance` in `agent/core`).
+//! Invariant: the endpoints are a function of the state. An endpoint is an instance that should run, is ready, and is
+//! on a node that is not down. An instance that should stop is no longer an endpoint, so balancers stop using it before
+//! it is stopped. An instance that has yet to restore its data from a backup is not an endpoint either, because clients
+//! would see an empty database.
+//!
+//! See `balance` in `agent/core` for how an endpoint is selected for a request.
 
 mod book;
 mod weights;

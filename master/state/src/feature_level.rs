@@ -1,8 +1,9 @@
-//! The feature level of a cluster: what all of its masters can do.
+//! A cluster's feature level: the features that all of its masters support.
 //!
-//! Invariant: the numbers never change their meaning, because they are stored.
-//! Deliberately not here: which command needs which level (`command::compatibility`), the versions of the masters, and
-//! when the level rises (`skein-master`).
+//! Invariant: level numbers are persisted, so their meaning never changes.
+//!
+//! See `command::compatibility` for the level that each command requires, and `skein-master` for when the level is
+//! raised.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
-//! Tests that data stored by earlier versions can be loaded: one command of each kind and one state, as MessagePack
-//! with named fields, stored in files.
+//! Tests that data stored by earlier versions can be loaded. The golden files contain one command of each kind and one
+//! state, as MessagePack with named fields.
 //!
-//! If a test fails here, data on users' disks can no longer be loaded. Additive changes need a new file beside the old
-//! one (`SKEIN_GOLDEN=write` writes missing files). Never replace an old file.
+//! A failure here means that data on users' disks can no longer be loaded. Additive changes need a new file next to the
+//! old one (`SKEIN_GOLDEN=write` writes missing files). Never replace an existing file.
 
 mod alerts;
 mod autoscale;

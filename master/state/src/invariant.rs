@@ -1,6 +1,7 @@
-//! Checks the rules that every state must meet, computed from the objects alone.
+//! Checks the invariants that every state must satisfy, using only the objects.
 //!
-//! For tests, the simulator and diagnostics. The masters do not need it for their decisions.
+//! The checks serve tests, the simulator and diagnostics. The masters do not need them to make decisions.
+//!
 //! Invariant: nothing here uses the code that maintains the indexes.
 
 use std::collections::{BTreeMap, BTreeSet};

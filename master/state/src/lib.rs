@@ -1,9 +1,10 @@
-//! The replicated state of all masters, the commands that change it, and the values that are derived directly from it.
+//! The masters' replicated state, the commands that change it, and the values derived directly from it.
 //!
-//! Invariant: no clock, no randomness, no map with random order, no I/O. The proposer chooses ids and times and puts
-//! them into the [`Command`], so every master that has applied the same log holds the same state.
-//! Deliberately not here: decisions (`skein-master-planner`, `skein-master-autoscaler`, `skein-master-metrics`), Raft
-//! and gRPC (the `master` crate), the wire (`skein-proto`).
+//! Invariant: no clocks, randomness, unordered maps or I/O. The proposer chooses ids and timestamps and puts them in
+//! the [`Command`], so all masters that have applied the same log hold the same state.
+//!
+//! See `skein-master-planner`, `skein-master-autoscaler` and `skein-master-metrics` for decisions, `master/consensus`
+//! for Raft, the `master` crate for gRPC, and `skein-proto` for the wire format.
 
 pub mod access;
 pub mod alerts;

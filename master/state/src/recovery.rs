@@ -1,7 +1,8 @@
-//! Compares a state that was restored from a backup with the containers that run, and decides what becomes of each.
+//! Compares a state restored from a backup with the running containers, and decides what to do with each container.
 //!
-//! Invariant: an instance that runs is removed only for a reason that is listed, and a slot gets one live instance.
-//! Deliberately not here: collecting what agents hold (the leader's sessions), and changing the state (`apply`).
+//! Invariant: a running instance is removed only for a listed reason, and a slot gets one live instance.
+//!
+//! The leader's sessions collect the agents' instances, and `apply` changes the state.
 
 use std::{
     cmp::Reverse,
@@ -33,11 +34,11 @@ pub struct HeldInstance {
     pub node: NodeId,
     pub id: InstanceId,
     pub observed: Observed,
-    /// What the agent was told to run. Agents of earlier versions do not send it.
+    /// The assignment that the agent received. Agents of earlier versions do not send it.
     pub assignment: Option<Arc<Assignment>>,
 }
 
-/// What the end of the recovery does.
+/// An action taken when the recovery finishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecoveryAction {
     /// The running instance becomes part of its service.
@@ -65,7 +66,7 @@ pub struct Finding {
     pub needs_discard: bool,
 }
 
-/// All differences, and the command that ends the recovery.
+/// All differences, and the command that finishes the recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Comparison {
     pub findings: Vec<Finding>,
@@ -106,7 +107,7 @@ impl HeldInstance {
 }
 
 impl Comparison {
-    /// Compares the state with what agents hold. `connected`: the nodes whose agents have said so.
+    /// Compares the state with the agents' instances. `connected` lists the nodes whose agents have reported them.
     #[must_use]
     pub fn new(state: &ClusterState, connected: &BTreeSet<NodeId>, held: &[HeldInstance]) -> Self {
         let mut found = Self::default();
@@ -208,8 +209,8 @@ impl Comparison {
     }
 }
 
-/// The names of nodes that count as up, but have not told the leader yet what they hold. Within seconds after a change of
-/// the leader they either have, or no longer count as up.
+/// The names of nodes that count as up but have not yet reported their instances to the leader. Within seconds of a
+/// leader change, they have either reported or no longer count as up.
 #[must_use]
 pub fn late_nodes(state: &ClusterState, reported: &BTreeSet<NodeId>) -> Vec<String> {
     let is_late = |node: &&Arc<Node>| node.liveness == Liveness::Ready && !reported.contains(&node.id);

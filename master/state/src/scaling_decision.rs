@@ -1,8 +1,8 @@
-//! Decisions of the autoscaler in their replicated form: the reasons, the limits that applied, and the forecast.
+//! The replicated form of autoscaler decisions: the reasons, the limits that applied, and the forecast.
 //!
-//! Invariant: whole numbers only, so that equal decisions have equal bytes.
-//! Deliberately not here: making a decision (`skein-master-autoscaler`), the decisions that are kept for a service
-//! (`state`).
+//! Invariant: all values are integers, so that equal decisions have identical encodings.
+//!
+//! See `skein-master-autoscaler` for how decisions are made, and `state` for the decisions retained per service.
 
 use std::fmt;
 
@@ -61,7 +61,7 @@ pub enum Reason {
     /// The metrics alone.
     Within,
     Limited(LimitKind),
-    /// A metric was unavailable, and the others did not ask for more instances.
+    /// A metric was unavailable, and the others did not call for more instances.
     MetricsBroken,
     /// The service was scaled to zero and requests are waiting for it.
     Woken,
@@ -152,7 +152,7 @@ pub struct Step {
 pub struct Burst {
     /// The last time at which the short window was above the threshold.
     pub seen: Timestamp,
-    /// The largest number decided since the burst began.
+    /// The highest replica count decided since the burst started.
     pub most: u32,
 }
 

@@ -1,10 +1,10 @@
 //! The replicated state. It consists of persistent maps, so a clone is O(1) and readers never block the writer.
 //!
-//! Invariant: only [`ClusterState::apply`] changes it, and the result depends only on its arguments: no clock, no
-//! randomness, no environment, no map with random order, no I/O. Every master that has applied the same log holds an
-//! equal value. Indexes are written only in `state/index.rs`. They are not stored, but rebuilt when a snapshot is
-//! loaded.
-//! Deliberately not here: the effect of commands (`apply`), decisions about what to do next (`master/planner`).
+//! Invariant: only [`ClusterState::apply`] changes the state, and the result depends only on its arguments: no clocks,
+//! randomness, environment, unordered maps or I/O. All masters that have applied the same log hold an equal value.
+//! Indexes are written only in `state/index.rs`. They are not persisted, but are rebuilt when a snapshot is loaded.
+//!
+//! See `apply` for the effect of commands and `master/planner` for scheduling decisions.
 
 mod access;
 mod address;
@@ -90,9 +90,10 @@ pub struct Settings {
     pub modified_revision: Revision,
     /// The rebalancing in progress.
     pub rebalance: Option<RebalanceRun>,
-    /// When the last rebalancing ended, or found nothing to do.
+    /// When the last rebalancing run finished or found nothing to do.
     pub rebalanced_at: Timestamp,
-    /// Set from a restore until a user finishes the recovery. Meanwhile the masters start, stop and move nothing.
+    /// Set from a restore until a user finishes the recovery. During that time the masters do not start, stop or move
+    /// anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
 }
@@ -196,7 +197,7 @@ pub struct Service {
     pub user_revision: Revision,
 }
 
-/// The stored answer for a repeated request.
+/// The stored response, returned when the request is retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedRequest {
     pub fingerprint: u64,

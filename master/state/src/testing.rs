@@ -1,8 +1,7 @@
-//! Builders and a small cluster without I/O, for tests of this crate and others.
+//! Builders and a small cluster without I/O, for tests in this crate and others.
 //!
-//! Everything is deterministic: ids are derived from a counter, and time moves only when the test says so.
-//! Deliberately not here: the planner (`skein-master-planner` adds it), faults (the simulator), anything that a master
-//! process needs.
+//! Everything is deterministic: ids are derived from a counter, and only the test advances time. `skein-master-planner`
+//! adds the planner, and the simulator adds fault injection.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,7 +26,7 @@ mod planner;
 pub const POOL_QUIET: Duration = Duration::from_secs(60);
 /// One gibibyte.
 pub const GIB: u64 = 1 << 30;
-/// The time at which tests begin.
+/// The time at which tests start.
 pub const EPOCH: Timestamp = Timestamp::from_unix_ms(1_700_000_000_000);
 
 /// A replicated service of one replica that reserves nothing.
@@ -69,7 +68,7 @@ pub fn publishing(mut spec: ServiceSpec, container_port: u16, publish: Publish) 
     spec
 }
 
-/// A pool of nodes with four cores and 8 GiB. Its provider is a program.
+/// A pool of nodes with four cores and 8 GiB. Its provider is an executable.
 #[must_use]
 pub fn pool(name: &str, min: u32, max: u32) -> PoolSpec {
     let words = |text: &str| vec!["provider".to_owned(), text.to_owned()];
@@ -118,7 +117,7 @@ pub const fn mix(counter: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A state, a clock, and agents that carry out their assignments when the test asks them to.
+/// A state, a clock, and agents that execute their assignments on demand.
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
     pub state: ClusterState,
@@ -203,7 +202,7 @@ impl Cluster {
         self.accept(self.verdict(node, liveness, &reason));
     }
 
-    /// A verdict that is based on the node's present record.
+    /// A verdict that is based on the node's current record.
     #[must_use]
     pub fn verdict(&self, node: NodeId, liveness: Liveness, reason: &str) -> CommandKind {
         let drawn_from = self.state.node(node).map(|node| node.modified_revision).unwrap_or_default();

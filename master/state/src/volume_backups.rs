@@ -1,7 +1,8 @@
-//! Backups of volumes: what the cluster stores about those of each replica, and the commands that change it.
+//! Volume backups: the cluster's backup records for each replica, and the commands that change them.
 //!
-//! Invariant: small. The backups themselves, with their sizes and files, are listed in their repository.
-//! Deliberately not here: when a backup is due (`master/planner`), and making one (`volumes` in the `master` crate).
+//! Invariant: the records stay small. The backups themselves, with their sizes and files, are listed in the repository.
+//!
+//! See `master/planner` for when a backup is due, and `volumes` in the `master` crate for how one is taken.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -17,19 +18,20 @@ const RETRY_AT_LEAST_EVERY: Duration = Duration::from_hours(6);
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaBackups {
-    /// When the last good one was begun.
+    /// When the last successful backup started.
     pub last: Option<Timestamp>,
     /// The failures since then.
     pub failure: Option<BackupFailure>,
     /// The restores that failed since then.
     pub failed_restore: Option<BackupFailure>,
-    /// No instance of the replica runs until this has ended.
+    /// No instance of the replica runs until this has finished.
     pub stopped_for: Option<StopCause>,
     /// A restore that failed may have replaced only a part of its data.
     pub incomplete: bool,
-    /// Id of the backup that a program in its container has yet to read, because the replica moved without its data.
+    /// Id of the backup that a command in its container has yet to read, because the replica moved without its data.
     pub unread: Option<String>,
-    /// Nodes with a former copy of its volumes, from before the replica went on with another one. It does not run there.
+    /// Nodes with a stale copy of the replica's volumes, from before it switched to another copy. The replica does not
+    /// run on them.
     pub former_copies: BTreeSet<NodeId>,
 }
 
@@ -41,7 +43,7 @@ impl ReplicaBackups {
     }
 }
 
-/// Backups or restores that failed one after the other.
+/// Consecutive failures of backups or restores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFailure {
     /// Time of the first failure.
@@ -69,14 +71,14 @@ pub enum StopCause {
     Restore {
         /// Id of the backup.
         backup: String,
-        /// The volumes to write; empty = the replica only moves, because a program will read the backup.
+        /// The volumes to write; empty = the replica only moves, because a command will read the backup.
         volumes: Vec<String>,
         /// Gets the volumes.
         node: NodeId,
         /// The masters themselves restore the replica, because this node with its volumes is lost.
         #[serde(default)]
         lost: Option<NodeId>,
-        /// Why it failed; empty = it is under way, and a new leader continues it.
+        /// Why it failed; empty = it is in progress, and a new leader resumes it.
         problem: String,
     },
 }
@@ -118,7 +120,7 @@ pub struct VolumeCommand {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeChange {
-    /// A backup that was begun at this time is complete.
+    /// A backup that started at this time is complete.
     BackedUp {
         at: Timestamp,
     },
@@ -135,7 +137,7 @@ pub enum VolumeChange {
         #[serde(default)]
         unchanged: bool,
     },
-    /// The replica waits for its lost node, although its service wants it to go on with a backup.
+    /// The replica is waiting for its lost node, although its service is configured to resume from a backup.
     NotMoved {
         reason: String,
     },
@@ -144,12 +146,12 @@ pub enum VolumeChange {
         /// The node that has its volumes from now on; `None` = as before.
         home: Option<NodeId>,
     },
-    /// The program in the container has read the backup, or has failed.
+    /// The command in the container has read the backup, or has failed.
     Loaded {
         /// Why it failed; empty = it has not.
         problem: String,
     },
-    /// A user has deleted the former copy of the volumes on this node.
+    /// A user has deleted the stale copy of the volumes on this node.
     FormerCopyDeleted {
         node: NodeId,
     },

@@ -1,7 +1,7 @@
-//! Applies commands on users, tokens, keys of nodes and secrets.
+//! Applies commands for users, tokens, node keys and secrets.
 //!
-//! Invariant: a token that was revoked or used up never works again. Whoever repeats a step gets the same answer: a node
-//! that joins twice with the same key uses its token once.
+//! Invariant: a revoked or exhausted token never becomes valid again. Each step is idempotent: a node that joins twice
+//! with the same key consumes its token once.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,7 +1,7 @@
-//! Applies commands on alerts: configuration, state changes, the log of notifications, silences.
+//! Applies alerting commands: configuration, state changes, the notification log, and silences.
 //!
-//! Invariant: a phase only changes from pending to firing to resolved (and back to pending). A step that does not fit
-//! the current phase is skipped. The log of notifications is replaced group by group, each as a whole.
+//! Invariant: a phase changes only from pending to firing to resolved (and back to pending). A transition that does not
+//! match the current phase is skipped. The notification log is replaced one whole group at a time.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
-//! Applies the decisions of the autoscaler, and determines who may set the number of replicas.
+//! Applies autoscaler decisions, and determines who controls the replica count.
 //!
-//! Invariant: a decision applies only to the version of the service that it was made for, so late and repeated
-//! decisions are skipped. While a policy is active, the replicas in a user's spec are only the initial number. When the
-//! policy is removed, the number stays until a spec contains a different one than before.
-//! Deliberately not here: the decision (`master/autoscaler`).
+//! Invariant: a decision applies only to the version of the service that it was made for, so late and duplicate
+//! decisions are skipped. While a policy is active, the replica count in a user's spec is only the initial value. After
+//! the policy is removed, the count stays unchanged until a spec specifies a different count than before.
+//!
+//! See `master/autoscaler` for how decisions are made.
 
 use std::sync::Arc;
 
@@ -71,9 +72,9 @@ fn with_replicas(spec: &Arc<ServiceSpec>, replicas: u32) -> Arc<ServiceSpec> {
     Arc::new(ServiceSpec { mode: Mode::Replicated { replicas }, ..ServiceSpec::clone(spec) })
 }
 
-/// A user scales the service. A number outside the bounds of an active policy is refused. A number within them is a
-/// minimum for one down window. 0 stops the service until a user scales it again, even if the policy allows scaling to
-/// zero.
+/// Scales the service at a user's request. A count outside the bounds of an active policy is rejected. A count within
+/// the bounds acts as a minimum for one scale-down window. 0 stops the service until a user scales it again, even if
+/// the policy allows scaling to zero.
 pub(super) fn by_hand(
     step: &Step<'_>,
     service: &Service,

@@ -1,4 +1,4 @@
-//! Applies the formation of the cluster, and changes of its level and settings.
+//! Applies cluster bootstrap, and changes to the cluster's feature level and settings.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
     state::{Service, Settings},
 };
 
-/// A repeated command returns the id that was chosen first.
+/// Idempotent: a duplicate command returns the id that was chosen first.
 pub(super) fn form(step: &mut Step<'_>, id: ClusterId, level: Level) -> Answer {
     if let Some(chosen) = step.state.cluster_id {
         return Ok(Outcome::Cluster(chosen));

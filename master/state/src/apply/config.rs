@@ -1,7 +1,8 @@
-//! Applies commands on configs, and resolves the names of configs in specs.
+//! Applies config commands, and resolves config names in specs.
 //!
-//! Invariant: all configs of a stored spec exist. This includes current specs, those kept for rollbacks, and those of
-//! running instances. A spec is accepted only if its configs exist, and a config cannot be deleted before the spec.
+//! Invariant: every config that a stored spec references exists. This covers current specs, specs kept for rollback,
+//! and the specs of running instances. A spec is accepted only if its configs exist, and a config cannot be deleted
+//! while a spec references it.
 
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ pub(super) fn create(step: &mut Step<'_>, id: ConfigId, spec: &Arc<ConfigSpec>) 
     Ok(Outcome::Config(id))
 }
 
-/// Refused while a stored spec refers to the config.
+/// Rejected while a stored spec refers to the config.
 pub(super) fn delete(step: &mut Step<'_>, id: ConfigId) -> Answer {
     let Some(config) = step.state.config(id).cloned() else {
         return Err(Rejection::NotFound { kind: ObjectKind::Config, id: id.to_string() });

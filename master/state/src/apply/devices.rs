@@ -1,6 +1,6 @@
 //! Checks that the devices of a placement exist, match the request, and are free.
 //!
-//! Invariant: whole numbers only. The request and the free devices are read from the state, so an old plan cannot
+//! Invariant: integer arithmetic only. The request and the free devices are read from the state, so a stale plan cannot
 //! allocate a device twice.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
-//! Applies the planner's conclusions about jobs, and deletes jobs that are no longer kept.
+//! Applies the planner's verdicts on jobs, and deletes jobs that are no longer retained.
 //!
-//! Invariant: a run ends only once. Conclusions about an earlier generation are skipped.
+//! Invariant: a run finishes only once. Verdicts on an earlier generation are skipped.
 
 use skein_common::{
     InstanceId, ServiceId,
@@ -62,7 +62,7 @@ pub(super) fn keep_result(step: &mut Step<'_>, id: InstanceId) {
     step.put_service(Service { job: Some(run), ..Service::clone(&service) });
 }
 
-/// Deletes a job that has ended, because its time to live has passed or enough later runs of its schedule are kept.
+/// Deletes a finished job, because its TTL has expired or enough later runs of its schedule are retained.
 pub(super) fn expire(step: &mut Step<'_>, id: ServiceId) {
     let Some(service) = step.state.service(id).cloned() else { return };
     let over = service.job.as_ref().is_some_and(|run| run.phase != JobPhase::Running);

@@ -1,4 +1,4 @@
-//! Applies the conclusions of the liveness controller about nodes.
+//! Applies the liveness controller's verdicts on nodes.
 
 use skein_common::{
     event::Severity,
@@ -8,7 +8,7 @@ use skein_common::{
 use super::{Answer, Step};
 use crate::command::{LivenessChange, Outcome};
 
-/// Repeated verdicts change nothing. Neither do verdicts on nodes that were deleted or have changed since.
+/// Duplicate verdicts have no effect, nor do verdicts on nodes that have since been deleted or changed.
 pub(super) fn judge(step: &mut Step<'_>, verdicts: &[LivenessChange]) -> Answer {
     for verdict in verdicts {
         let Some(before) = step.state.nodes.get(&verdict.node).cloned() else { continue };

@@ -1,4 +1,4 @@
-//! Applies the descriptions that agents send with Hello, and the decisions of users about nodes.
+//! Applies the node descriptions that agents send in Hello, and users' changes to nodes.
 //!
 //! Invariant: a name belongs to one node id until that node is deleted. An incarnation never decreases. A Hello counts
 //! as a heartbeat, so it makes the node Ready.

@@ -1,7 +1,7 @@
-//! Applies the reports of agents about their instances.
+//! Applies agents' reports about their instances.
 //!
-//! Invariant: progress, and readiness within it, only grows, and a terminal instance stays terminal. Reports that are
-//! late, repeated or not from the instance's node change nothing.
+//! Invariant: progress, including readiness, is monotonic, and a terminal instance stays terminal. Late reports,
+//! duplicates, and reports from a node other than the instance's have no effect.
 
 use std::cmp::Ordering;
 

@@ -1,12 +1,12 @@
-//! Applies the plans of the planner.
+//! Applies the planner's plans.
 //!
-//! Invariant: a part of a plan is skipped when its premises no longer hold, for example because its object is gone, its
-//! slot is taken, its node is full or away, or its predecessor may still run. The next pass of the planner sees this
-//! and plans again. No plan, however old, can therefore violate the rules:
-//! - A slot has one live instance, and none is placed while another one of the slot may run.
-//! - Reservations stay within the resources of the node, and a host port is used only once.
-//! - `desired` only grows.
-//! - If a part of a gang is skipped, the whole gang is skipped.
+//! Invariant: a part of a plan is skipped if its preconditions no longer hold, for example because its object is gone,
+//! its slot is taken, its node is full or unavailable, or its predecessor may still be running. The next planner pass
+//! notices this and plans again. No plan, however stale, can therefore violate these rules:
+//! - A slot has one live instance, and no instance is placed while another one in the slot may be running.
+//! - Reservations stay within the node's resources, and a host port is used only once.
+//! - `desired` only advances.
+//! - If part of a gang is skipped, the whole gang is skipped.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ use crate::{
     state::{ClusterState, Service},
 };
 
-/// Instances are ended before new ones are created, so that one plan can both free a slot and fill it.
+/// Instances are stopped before new ones are created, so that one plan can both free a slot and fill it.
 pub(super) fn apply(step: &mut Step<'_>, plan: &Plan) -> Answer {
     plan.desire.iter().for_each(|change| desire(step, change));
     plan.forget.iter().for_each(|id| forget(step, *id));

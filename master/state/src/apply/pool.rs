@@ -1,9 +1,10 @@
-//! Applies commands on pools: the settings of users, and the lifecycle of each machine.
+//! Applies pool commands: user settings, and the lifecycle of each machine.
 //!
-//! Invariant: whatever a controller concludes, Skein never requests more machines than the maximum of a pool, never
-//! removes one below its minimum, and never removes one that still runs instances. The record of a machine exists
-//! before its provider is called, and until the provider no longer has the machine.
-//! Deliberately not here: when to grow or shrink (`master/planner`).
+//! Invariant: regardless of what a controller decides, Skein never requests machines beyond a pool's maximum, never
+//! removes one below its minimum, and never removes one that still runs instances. A machine's record is created before
+//! its provider is called, and is kept until the provider no longer has the machine.
+//!
+//! See `master/planner` for when a pool scales up or down.
 
 use std::{collections::BTreeMap, sync::Arc};
 

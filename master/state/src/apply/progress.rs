@@ -1,9 +1,9 @@
-//! The state machine of an instance: all transitions from one `(attempt, phase)` to the next that the masters record.
+//! The instance state machine: every transition between `(attempt, phase)` pairs that the masters record.
 //!
-//! Invariant: pure and total. Progress only grows, and a terminal phase is final. `apply` changes the phase of an
-//! instance only through [`next`], so the table in docs/design/instance-lifecycle.md is complete.
-//! Deliberately not here: the desired state (`desired` only grows: Run, Stop, Remove), other parts of a report
-//! (`observe`).
+//! Invariant: the transition function is pure and total. Progress is monotonic, and a terminal phase is final. `apply`
+//! changes an instance's phase only through [`next`], so the table in docs/design/instance-lifecycle.md is complete.
+//!
+//! The desired state advances separately (`desired`: Run, Stop, Remove). See `observe` for the other parts of a report.
 
 use skein_common::instance::{Desired, Phase, Progress};
 

@@ -1,6 +1,6 @@
-//! Applies the beginning and the end of a rebalancing. Its moves are part of plans (`plan`).
+//! Applies the start and end of a rebalancing run. Its moves are applied as parts of plans (`plan`).
 //!
-//! Invariant: only one rebalancing runs at a time.
+//! Invariant: only one rebalancing run is active at a time.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(super) fn begin(step: &mut Step<'_>, goal: RebalanceGoal, service: Option<Se
     Ok(Outcome::Done)
 }
 
-/// A node has become available for instances, so a rebalancing may begin.
+/// A node has become available for instances, so a rebalancing run may start.
 pub(super) fn welcome(step: &mut Step<'_>, node: NodeId, what: &str) {
     let settings = &step.state.settings;
     if settings.config.scheduling.rebalance.enabled() && settings.rebalance.is_none() {
@@ -63,7 +63,7 @@ pub(super) fn conclude(step: &mut Step<'_>, conclusion: &RebalanceStep) {
     }
 }
 
-/// Counts the moves that a plan has begun.
+/// Counts the moves that a plan has started.
 pub(super) fn count(step: &mut Step<'_>, moves: u32) {
     let settings = Arc::clone(&step.state.settings);
     if let Some(run) = settings.rebalance.clone().filter(|_| moves > 0) {

@@ -1,8 +1,9 @@
-//! Applies the beginning and the end of a recovery.
+//! Applies the start and end of a recovery.
 //!
 //! Invariant: an adopted instance gets a slot only if no live instance holds it. Its service then has at least as many
-//! replicas as slots, so that the planner does not remove the instance at once.
-//! Deliberately not here: which instances are adopted (`crate::recovery`).
+//! replicas as slots, so that the planner does not immediately remove the instance.
+//!
+//! See `crate::recovery` for which instances are adopted.
 
 use std::{collections::BTreeSet, sync::Arc};
 

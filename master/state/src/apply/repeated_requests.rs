@@ -1,6 +1,6 @@
-//! Idempotent requests: a repeated request gets the answer of the first one.
+//! Idempotent requests: a retry receives the response to the original request.
 //!
-//! Invariant: which answers are remembered depends only on applied commands and their times.
+//! Invariant: the set of stored responses depends only on the applied commands and their timestamps.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use crate::{
     state::{ClusterState, RecordedRequest, WrittenObject},
 };
 
-/// How long an answer is remembered, by the time in the commands.
+/// How long a response is retained, measured by command timestamps.
 pub const KEEP_REQUESTS: Duration = Duration::from_secs(600);
-/// Maximum number of remembered answers. The oldest are removed first.
+/// Maximum number of retained responses. The oldest are evicted first.
 pub const MAX_REQUESTS: usize = 10_000;
 
 pub(super) fn evict(state: &mut ClusterState) {
@@ -22,7 +22,7 @@ pub(super) fn evict(state: &mut ClusterState) {
     }
 }
 
-/// The first answer, if this request was applied before.
+/// The original response, if this request has already been applied.
 pub(super) fn answered(state: &ClusterState, key: Option<&RequestKey>) -> Option<Answer> {
     let key = key?;
     let recorded = state.requests.get(&key.id)?;

@@ -1,7 +1,7 @@
-//! Applies rollouts: their beginning, commands of users, and conclusions of the planner.
+//! Applies rollouts: their start, user commands, and the planner's verdicts.
 //!
 //! Invariant: a rollout belongs to one generation of its service. A rollback creates a new generation with an earlier
-//! spec and the current number of replicas, so generations only grow.
+//! spec and the current replica count, so generations only increase.
 
 use std::sync::Arc;
 

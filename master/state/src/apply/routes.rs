@@ -1,8 +1,8 @@
 //! Checks that the routes of different services on a shared port do not conflict.
 //!
 //! Invariant: no two services have the same route. A port is either shared by routes or published by one service. All
-//! its routes agree on whether it uses TLS. They also trust the same proxies, because the PROXY protocol comes before
-//! the data that selects the route.
+//! routes on a port agree on whether it uses TLS. They also trust the same proxies, because the PROXY protocol header
+//! precedes the data that selects the route.
 
 use skein_common::{
     FieldViolation, ServiceId,

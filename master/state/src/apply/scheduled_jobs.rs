@@ -1,10 +1,11 @@
-//! Applies schedules: due times become runs, and users start jobs, suspend schedules and resume them. Also releases
-//! services that waited for their dependencies.
+//! Applies schedules: due times become runs, and users start jobs and suspend or resume schedules. Also releases
+//! services that were waiting for their dependencies.
 //!
-//! Invariant: one command records the last handled due time of the schedule and creates the run, and due times that
-//! were handled before are skipped. A due time is therefore never run twice. A run is a separate service with the spec
-//! that its owner had at that time.
-//! Deliberately not here: when a schedule is due (`master/planner`), the execution of a run (it is a job).
+//! Invariant: a single command records the schedule's last handled due time and creates the run, and due times that
+//! were already handled are skipped. A due time therefore never runs twice. A run is a separate service, with the spec
+//! that its owner had at that time, and executes as a job.
+//!
+//! See `master/planner` for when a schedule is due.
 
 use std::sync::Arc;
 
@@ -143,7 +144,7 @@ fn free_name(step: &Step<'_>, owner: &str, at: Timestamp) -> String {
     free.unwrap_or_else(|| format!("{name}-{}", step.state.revision.0 % 1_000))
 }
 
-/// A user starts a run now, whatever the schedule says and whatever else runs.
+/// Starts a run immediately at a user's request, regardless of the schedule and of other runs.
 pub(super) fn run_now(
     step: &mut Step<'_>,
     id: ServiceId,

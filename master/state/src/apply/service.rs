@@ -155,7 +155,7 @@ pub(super) fn changeable(
     Ok(Service::clone(service))
 }
 
-/// Refuses changes to a run of a schedule. It keeps the spec that its owner had when it began.
+/// Rejects changes to a run of a schedule. A run keeps the spec that its owner had when the run started.
 pub(super) fn check_no_run(state: &ClusterState, service: &Service) -> Result<(), Rejection> {
     let Some(owner) = service.owner else { return Ok(()) };
     let owner = state.services.get(&owner).map_or_else(|| owner.to_string(), |owner| owner.spec.name.clone());

@@ -1,8 +1,8 @@
-//! Applies changes of what is known about the backups of replicas, and stops replicas for them.
+//! Applies changes to the backup records of replicas, and stops replicas for backups and restores.
 //!
-//! Invariant: a replica that is stopped for a backup or a restore gets no node until it is released (`apply/plan` and the
-//! planner see to that), so no container uses volumes that are being written. A former copy of its volumes is remembered
-//! until it is deleted or replaced, also when its node is removed and comes back.
+//! Invariant: a replica that is stopped for a backup or restore is not placed until it is released (enforced by
+//! `apply/plan` and the planner), so no container uses volumes that are being written. A stale copy of its volumes is
+//! tracked until it is deleted or replaced, even if its node is removed and rejoins.
 
 use std::sync::Arc;
 

@@ -1,14 +1,15 @@
-//! Which commands need masters that are all of a certain version.
+//! The feature level that each command requires of all masters.
 //!
-//! A master ends when it finds a command in the log that it does not know, and it silently loses fields that it does not
-//! know. The cluster therefore has a [`Level`] that all of its masters support, and a command that needs a higher one is
-//! not proposed. This makes it safe to upgrade one master after the other.
+//! A master exits when it finds an unknown command in the log, and it silently drops unknown fields. The cluster
+//! therefore has a [`Level`] that all of its masters support, and a command that requires a higher level is not
+//! proposed. This makes rolling upgrades safe.
 //!
-//! To add a command, a variant or a field that masters of the last release do not know, return the next level for it in
-//! [`required_level`]. If a command makes sense without it, remove it in [`Command::for_level`].
+//! To add a command, variant or field that masters of the previous release do not support, return the next level for it
+//! in [`required_level`]. If the command is still meaningful without it, strip it in [`Command::for_level`].
 //!
-//! Invariant: `apply` never asks for the level, because a command that is in the log was allowed.
-//! Deliberately not here: where the command is refused (`master/consensus/src/store/upgrade.rs`).
+//! Invariant: `apply` never checks the level, because any command in the log was already allowed.
+//!
+//! See `master/consensus/src/store/upgrade.rs` for where a command is rejected.
 
 use skein_common::{
     config::ConfigMount,

@@ -1,12 +1,12 @@
-//! Which commands bring new work, and are refused when the disk of the masters is full.
+//! Identifies the commands that add new work, which are rejected when the masters' disks are full.
 //!
-//! Invariant: whatever removes something, or reports what happens anyway, is possible until the end.
+//! Invariant: commands that remove something, or that report what happens anyway, are always accepted.
 
 use super::CommandKind;
 use crate::access::AccessCommand;
 
 impl CommandKind {
-    /// Whether users can do without the command until there is room on the disk again.
+    /// Whether the command adds new work, and can therefore wait until disk space is available again.
     #[must_use]
     pub const fn brings_new_work(&self) -> bool {
         match self {

@@ -1,9 +1,9 @@
-//! Why the state machine refuses a command that is valid in itself.
+//! Failed preconditions: the reasons why the state machine rejects an otherwise valid command.
 
 use serde::{Deserialize, Serialize};
 
-/// What would have to be otherwise for a command to be accepted; for programs. It is stored by name, so that a master of
-/// another version can read it.
+/// The unmet precondition of a command, in machine-readable form. It is stored by name, so that a master of another
+/// version can read it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum Precondition {
@@ -15,7 +15,7 @@ pub enum Precondition {
     Immutable,
     /// The service must have replicas, be a job, or have a schedule; the pool must have a provider.
     WrongMode,
-    /// A rollout must be under way.
+    /// A rollout must be in progress.
     NoRollout,
     /// The generation must be kept.
     NoEarlierGeneration,
@@ -27,17 +27,17 @@ pub enum Precondition {
     LimitReached,
     /// Nothing may need the object.
     InUse,
-    /// Something that was begun before must have ended.
+    /// An earlier operation must have finished.
     Busy,
     /// The service must have an autoscale policy, and it must have been looked at.
     NotAutoscaled,
     /// The services must be as they were when the plan was made.
     StalePlan,
-    /// No other node may have the name or the data folder.
+    /// No other node may have the same name or data directory.
     NodeConflict,
     /// The token must be known, of the right kind, not expired and not used up.
     InvalidToken,
-    /// The content must have been encrypted with the present cluster key.
+    /// The content must have been encrypted with the current cluster key.
     StaleKey,
 }
 

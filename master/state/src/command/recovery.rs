@@ -1,4 +1,5 @@
-//! Commands that open and finish a recovery: the time after a restore in which the masters start, stop and move nothing.
+//! Commands that start and finish a recovery: the period after a restore during which the masters do not start, stop or
+//! move anything.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ pub const UNKNOWN_VERSION: Generation = Generation(0);
 pub enum RecoveryCommand {
     /// `skein-master restore` applies this to the state of the backup. It is never proposed.
     Open { backup_created_at: Timestamp },
-    /// Ends the recovery. Repeating it changes nothing.
+    /// Finishes the recovery. Idempotent.
     Finish {
         adopt: Vec<AdoptedInstance>,
         /// The specs of [`UNKNOWN_VERSION`].

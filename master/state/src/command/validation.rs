@@ -1,14 +1,15 @@
 //! Validates commands before they are proposed.
 //!
-//! Invariant: nothing here reads the state. Only the proposing master validates, so masters of different versions, with
-//! different rules, still apply a log entry in the same way.
+//! Invariant: nothing here reads the state. Only the proposing master validates, so masters of different versions apply
+//! a log entry identically even if their rules differ.
 //!
-//! The last release wrote three kinds of command to the log without these checks, and refused them when it applied them:
-//! [`replicas`], [`node_description`] and [`silence`]. `apply` repeats these three, so that such an entry is refused
-//! again. They must therefore never change: a further rule for one of these kinds belongs in
-//! [`CommandKind::violations`] only.
-//! Deliberately not here: checks that depend on the state (`apply`), expressions and templates in alert rules
-//! (`master/metrics`, called by the API).
+//! The previous release wrote three kinds of command to the log without these checks, and rejected them when it applied
+//! them: [`replicas`], [`node_description`] and [`silence`]. `apply` runs these three checks again, so that such an
+//! entry is still rejected on replay. They must therefore never change: any additional rule for these kinds belongs
+//! only in [`CommandKind::violations`].
+//!
+//! See `apply` for checks that depend on the state. The API validates the expressions and templates in alert rules with
+//! `master/metrics`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -29,7 +30,7 @@ const MAX_CPU_MILLIS: u64 = 1_000_000_000_000_000;
 const MAX_NODE_NAME: usize = 253;
 
 impl CommandKind {
-    /// Refuses a command that no state would accept.
+    /// Rejects a command that no state would accept.
     ///
     /// # Errors
     /// [`Rejection::Invalid`] with all violations.
@@ -89,7 +90,7 @@ pub(crate) fn refuse(found: Violations) -> Result<(), Rejection> {
     found.into_result(()).map_err(|found| Rejection::Invalid { violations: found.0 })
 }
 
-/// Never changes: `apply` repeats it for old logs.
+/// Must never change, because `apply` also runs it when replaying old logs.
 pub(crate) fn replicas(count: u32) -> Violations {
     let mut found = Violations::default();
     if count > MAX_REPLICAS {
@@ -99,7 +100,7 @@ pub(crate) fn replicas(count: u32) -> Violations {
     found
 }
 
-/// Never changes: `apply` repeats it for old logs.
+/// Must never change, because `apply` also runs it when replaying old logs.
 pub(crate) fn node_description(description: &NodeDescription) -> Violations {
     let mut found = Violations::default();
     let name = &description.name;
@@ -119,7 +120,7 @@ pub(crate) fn node_description(description: &NodeDescription) -> Violations {
     found
 }
 
-/// Never changes: `apply` repeats it for old logs.
+/// Must never change, because `apply` also runs it when replaying old logs.
 pub(crate) fn silence(silence: &Silence) -> Violations {
     let mut found = Violations::default();
     for (at, text) in silence.matchers.iter().enumerate() {
@@ -136,7 +137,7 @@ pub(crate) fn silence(silence: &Silence) -> Violations {
     found
 }
 
-/// Why a silence is refused that ends before it begins, or before now.
+/// The rejection message for a silence that ends before it starts, or in the past.
 pub(crate) const SILENCE_IS_OVER: &str = "it would be over before it begins";
 
 /// Validates a user's change of a node.

@@ -1,7 +1,7 @@
-//! The endpoint book of the leader: the last known endpoints of each service, numbered in the order of their changes.
+//! The leader's endpoint book: the last known endpoints of each service, with sequence numbers in order of change.
 //!
-//! Invariant: only the dispatcher writes it. A service gets a new number only when its endpoints have changed. A
-//! session therefore only needs the number up to which it has sent changes.
+//! Invariant: only the dispatcher writes to it. A service gets a new sequence number only when its endpoints change, so
+//! a session needs to track only the last number that it sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -60,7 +60,7 @@ impl EndpointBook {
         self.write(state, &all)
     }
 
-    /// Records the current endpoints of these services. Returns the number of the newest entry.
+    /// Records the current endpoints of these services. Returns the number of the latest entry.
     pub fn write(&mut self, state: &ClusterState, services: &BTreeSet<ServiceId>) -> u64 {
         for service in services {
             match state.endpoints_of(*service) {
@@ -120,7 +120,7 @@ impl ToldEndpoints {
         Self { term, generation: 0, number: 0, labels: BTreeMap::new(), unheard: VecDeque::new(), heard: 0 }
     }
 
-    /// A message with all endpoints of all services. `labels` are those of the agent's node.
+    /// A message with all endpoints of all services. `labels` are the labels of the agent's node.
     pub fn everything(&mut self, book: &EndpointBook, labels: BTreeMap<String, String>) -> EndpointsUpdate {
         self.labels.clone_from(&labels);
         self.number = book.number;
@@ -170,15 +170,15 @@ impl ToldEndpoints {
         Some(update)
     }
 
-    /// Whether a confirmation of this message arrives after that of a newer one. Its list of requests in flight is then
-    /// outdated.
+    /// Whether this message's confirmation arrives after a newer message's confirmation. Its list of requests in flight
+    /// is then stale.
     #[must_use]
     pub const fn is_late(&self, generation: u64) -> bool {
         generation < self.heard
     }
 
-    /// The agent has confirmed this message. Returns the newest entry that the agent now uses, or `None` when that was
-    /// known.
+    /// Records that the agent has confirmed this message. Returns the latest entry that the agent now uses, or `None`
+    /// if that was already known.
     pub fn heard(&mut self, generation: u64) -> Option<u64> {
         self.heard = self.heard.max(generation);
         let heard = self.unheard.iter().take_while(|(sent, _)| *sent <= generation).count();

@@ -1,7 +1,7 @@
-//! Computes the weights of endpoints from the labels of their nodes and the traffic share of canaries.
+//! Computes endpoint weights from node labels and the canaries' traffic share.
 //!
-//! Invariant: whole numbers, computed only from the state. The share of canaries applies only while they wait for
-//! promotion and other instances exist. Without other instances, the canaries get all requests.
+//! Invariant: weights are integers and depend only on the state. The canary share applies only while the canaries await
+//! promotion and other instances exist. If there are no other instances, the canaries receive all requests.
 
 use skein_common::{
     instance::Instance,

@@ -1,4 +1,4 @@
-//! Commands on alerts, and a state with every kind of alerting data.
+//! Alerting commands, and a state with every kind of alerting data.
 
 use std::{sync::Arc, time::Duration};
 

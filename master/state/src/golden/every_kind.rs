@@ -1,6 +1,6 @@
-//! Commands of the kinds that the other files do not contain, and a test that none is missing.
+//! The command kinds that the other files do not cover, and a test that no kind is missing.
 //!
-//! If `every_kind_of_command_is_stored` fails, add the new kind to a new list of commands with a file of its own.
+//! If `every_kind_of_command_is_stored` fails, add the new kind to a new list of commands with its own file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Commands on backups of volumes, and a state with every kind of data about them.
+//! Volume backup commands, and a state with every kind of volume backup data.
 
 use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
 

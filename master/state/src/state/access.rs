@@ -1,4 +1,4 @@
-//! Reads what the cluster stores about access.
+//! Read access to users, tokens and the cluster's other access control data.
 
 use std::sync::Arc;
 

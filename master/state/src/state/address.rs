@@ -1,8 +1,8 @@
-//! Assigns virtual addresses to services. A service keeps its address for its whole life.
+//! Assigns virtual addresses to services. A service keeps its address for its lifetime.
 //!
-//! Invariant: a function of the state and the service's id. The search for a free address begins at a place that is
-//! derived from the id, so an address that became free is usually not given to the next service. A client that still
-//! uses it then reaches nothing, instead of another service.
+//! Invariant: the address is a function of the state and the service id. The search for a free address starts at an
+//! offset derived from the id, so a released address is rarely reused for the next service. A client with a stale
+//! address then fails to connect instead of reaching another service.
 
 use std::net::Ipv4Addr;
 

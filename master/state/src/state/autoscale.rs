@@ -1,8 +1,9 @@
-//! The replicated part of autoscaling for each service, which a new leader continues with.
+//! The replicated autoscaling state of each service, from which a new leader resumes.
 //!
-//! Invariant: whole numbers only, bounded, and changed only by `apply`. The current number of replicas is stored only
-//! in the service's spec, whether a user or the autoscaler has set it.
-//! Deliberately not here: measurements and proposals (the leader's memory), the decision (`master/autoscaler`).
+//! Invariant: the state is bounded, contains only integers, and is changed only by `apply`. The current replica count
+//! is stored only in the service's spec, whether a user or the autoscaler set it.
+//!
+//! Measurements and proposals are kept in the leader's memory. See `master/autoscaler` for how decisions are made.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -64,7 +65,7 @@ pub struct DemandHistory {
     pub metric: Metric,
     /// The target that the numbers refer to.
     pub target_milli: u64,
-    /// Number of the newest bucket, counted in five-minute intervals since 1970.
+    /// Number of the latest bucket, counted in five-minute intervals since 1970.
     pub newest: u64,
     /// Instances that were needed to meet the target, on average, in thousandths, oldest first; [`NOT_MEASURED`] =
     /// unknown.
@@ -135,7 +136,7 @@ impl DemandHistory {
         at.unix_ms() / u64::try_from(BUCKET.as_millis()).unwrap_or(1)
     }
 
-    /// The end of the newest bucket.
+    /// The end of the latest bucket.
     #[must_use]
     pub fn end(&self) -> Timestamp {
         let ms = u64::try_from(BUCKET.as_millis()).unwrap_or(1);
@@ -154,8 +155,8 @@ impl DemandHistory {
         bucket > self.newest.saturating_add(MAX_BUCKETS as u64)
     }
 
-    /// Adds a bucket. One that is not newer than the newest changes nothing. When the target has changed, the earlier
-    /// buckets are converted to it.
+    /// Adds a bucket, unless it is not newer than the latest one. If the target has changed, the earlier buckets are
+    /// rescaled to it.
     pub(crate) fn record(&mut self, target_milli: u64, bucket: u64, need_milli: u32) {
         if bucket <= self.newest {
             return;

@@ -1,7 +1,7 @@
 //! The only code that writes objects and indexes: `put_*` inserts or replaces, `drop_*` removes.
 //!
-//! Invariant: after each call, every index matches the objects (`invariant::check` recomputes them all).
-//! Deliberately not here: whether a change is allowed (`apply`).
+//! Invariant: after each call, every index matches the objects (`invariant::check` recomputes them all). The caller
+//! (`apply`) decides whether a change is allowed.
 
 use std::sync::Arc;
 

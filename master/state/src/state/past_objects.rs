@@ -1,7 +1,8 @@
-//! Restores objects as one command left them.
+//! Reconstructs objects as they were after a given command.
 //!
-//! Invariant: the resulting state is only for display, because its indexes are not updated.
-//! Deliberately not here: storing the changes (`master/consensus/src/raft/feed.rs`).
+//! Invariant: the resulting state is for display only, because its indexes are not updated.
+//!
+//! See `master/consensus/src/raft/feed.rs` for where the changes are stored.
 
 use std::sync::Arc;
 

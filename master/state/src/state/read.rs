@@ -1,5 +1,5 @@
-//! Read access to the state: by id, by name, by owner. Iteration is always in the order of ids; for the instances of a
-//! service, in the order of slots.
+//! Read access to the state: by id, by name and by owner. Iteration is always in id order, except for a service's
+//! instances, which are in slot order.
 
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
@@ -129,7 +129,7 @@ impl ClusterState {
         !self.index.waiting.is_empty()
     }
 
-    /// The other services that must be kept away from this one, and the rule that says so.
+    /// The other services that must be kept away from this one, and the rule that requires it.
     #[must_use]
     pub fn repelled_by(&self, name: &str, service: ServiceId) -> Vec<(&Arc<Service>, &Affinity)> {
         let others = self.index.repelling.get(name).into_iter().flatten().filter(|other| **other != service);
@@ -180,8 +180,8 @@ impl ClusterState {
         }
     }
 
-    /// Whether the instance runs what its service asks for now. Its generation is the current one, or an earlier one
-    /// with an equal spec (after a rollback).
+    /// Whether the instance runs its service's current spec. Its generation is the current one, or an earlier one with
+    /// an equal spec (after a rollback).
     #[must_use]
     pub fn is_current(&self, instance: &Instance) -> bool {
         self.service(instance.service).is_some_and(|service| {
@@ -204,8 +204,8 @@ impl ClusterState {
         instance.desired == Desired::Run && instance.is_ready() && !self.is_out_of_reach(instance)
     }
 
-    /// Whether the instance was given up with its node, or is tied to a node that is down. An instance of a global service
-    /// keeps its slot in that case, because the slot is the node.
+    /// Whether the instance was abandoned with its node, or is pinned to a node that is down. An instance of a global
+    /// service keeps its slot in that case, because the slot is the node.
     #[must_use]
     pub fn is_out_of_reach(&self, instance: &Instance) -> bool {
         let node = instance.node.and_then(|node| self.node(node));
@@ -234,14 +234,14 @@ impl ClusterState {
         self.instances.get(&id)
     }
 
-    /// All instances of the service in the order of slots, including ended ones.
+    /// All instances of the service in slot order, including terminated ones.
     pub fn instances_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Instance>> {
         let first = (service, Slot::Number(0), InstanceId::from_random(1));
         let last = (service, Slot::Node(NodeId::from_random(u64::MAX)), InstanceId::from_random(u64::MAX));
         self.slot_range(first, last)
     }
 
-    /// All instances of one slot, including ended ones.
+    /// All instances of one slot, including terminated ones.
     pub fn instances_in(&self, service: ServiceId, slot: Slot) -> impl Iterator<Item = &Arc<Instance>> {
         let first = (service, slot, InstanceId::from_random(1));
         let last = (service, slot, InstanceId::from_random(u64::MAX));
@@ -265,7 +265,7 @@ impl ClusterState {
         self.homes.get(&(service, slot)).copied()
     }
 
-    /// All instances placed on the node, including ended ones.
+    /// All instances placed on the node, including terminated ones.
     pub fn instances_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Instance>> {
         let first = (node, InstanceId::from_random(1));
         let last = (node, InstanceId::from_random(u64::MAX));
@@ -394,7 +394,7 @@ impl ClusterState {
         self.events.range((Bound::Excluded(sequence), Bound::Unbounded)).map(|(_, event)| event)
     }
 
-    /// The stored answer to a request, while it is remembered.
+    /// The stored response to a request, if it is still retained.
     #[must_use]
     pub fn request(&self, id: &str) -> Option<&RecordedRequest> {
         self.requests.get(id)

@@ -1,7 +1,7 @@
-//! Stores objects as write requests left them, for callers that repeat a request.
+//! Stores the objects that write requests produced, for callers that retry a request.
 //!
-//! Invariant: the content follows from applied commands only, and no command depends on it. A master of an earlier
-//! version stores none of this and still makes the same decisions. The newest objects are kept, up to
+//! Invariant: the content is derived only from applied commands, and no command depends on it. A master of an earlier
+//! version stores none of it and still makes the same decisions. The most recent objects are kept, up to
 //! [`MAX_WRITTEN_BYTES`].
 
 use std::{
@@ -97,8 +97,8 @@ impl WrittenObjects {
 }
 
 impl ClusterState {
-    /// The same state without the remembered objects. A master that was upgraded lacks those of earlier requests, so
-    /// only the rest is the same on all masters.
+    /// The same state without the stored objects. An upgraded master lacks the objects of earlier requests, so only the
+    /// rest is identical on all masters.
     #[must_use]
     pub fn without_written(&self) -> Self {
         Self { written: WrittenObjects::default(), ..self.clone() }

@@ -1,9 +1,10 @@
-//! Local volumes: data that exists on one node only. They tie their slots to that node.
+//! Local volumes: data that exists on only one node and pins its slot to that node.
 //!
-//! Invariant: a slot is tied to the node on which it last ran with a local volume, or on which that was restored from a
-//! backup, until that node is deleted. Volumes that it left behind are former copies, and it never uses them again.
-//! Deliberately not here: when a slot becomes tied (`apply/observe`), the placement of its instances (`scheduler` in
-//! `master/planner`).
+//! Invariant: a slot is pinned to the node where it last ran with a local volume, or where that volume was restored
+//! from a backup, until that node is deleted. Volumes left behind on other nodes are stale copies, which the slot never
+//! uses again.
+//!
+//! See `apply/observe` for when a slot becomes pinned, and `scheduler` in `master/planner` for placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,8 +49,8 @@ impl ClusterState {
         found
     }
 
-    /// The volumes that a backup of the slot contains, as the engine of its node names them. None if the output of a
-    /// program is the backup.
+    /// The volumes that a backup of the slot contains, by their names in the node's engine. Empty if the backup is the
+    /// output of a command.
     #[must_use]
     pub fn saved_volumes(&self, service: &Service, slot: Slot, node: NodeId) -> Vec<String> {
         let policy = service.spec.backup.as_deref();
@@ -78,14 +79,14 @@ impl ClusterState {
         users
     }
 
-    /// The nodes with a former copy of the slot's volumes.
+    /// The nodes with a stale copy of the slot's volumes.
     #[must_use]
     pub fn former_copies(&self, service: ServiceId, slot: Slot) -> BTreeSet<NodeId> {
         let known = self.backups.get(&(service, slot));
         known.map(|known| known.former_copies.clone()).unwrap_or_default()
     }
 
-    /// The slots with a former copy on this node, each with the names of its volumes.
+    /// The slots with a stale copy on this node, each with the names of its volumes.
     #[must_use]
     pub fn former_copies_on(&self, node: NodeId) -> Vec<(ServiceId, Slot, Vec<String>)> {
         let there = self.backups.iter().filter(|(_, known)| known.former_copies.contains(&node));

@@ -1,8 +1,7 @@
-//! Runs the real planner in the tests of this crate.
+//! Runs the real planner in this crate's tests. Other crates use `skein_master_planner::testing`.
 //!
-//! The planner is linked with the regular build of this crate, and its types differ from those of the test build.
+//! The planner links against the regular build of this crate, whose types are distinct from the test build's types.
 //! States and plans are therefore converted through their stored format.
-//! Deliberately not here: the same for other crates (`skein_master_planner::testing`).
 
 use serde::{Serialize, de::DeserializeOwned};
 use skein_common::InstanceId;

@@ -1,4 +1,4 @@
-//! Tests who may set the number of replicas, command by command.
+//! Tests who controls the replica count after each command.
 
 use std::time::Duration;
 
