@@ -1,9 +1,10 @@
-//! Streams that the leader requests from agents. The leader asks through the agent's session. The agent then opens a
-//! call to the leader, whose first message names the request.
+//! Streams that the leader requests from agents. The leader sends the request over the agent's session. The agent then
+//! opens a call to the leader and identifies the request in its first message.
 //!
-//! Invariant: a request is answered by at most one stream, and only within [`OPENED_WITHIN`]. A stream that no request
-//! waits for is refused.
-//! Deliberately not here: what the streams contain (`grpc/logs.rs`, `grpc/exec.rs`, `volumes`).
+//! Invariant: at most one stream is accepted per request, and only within [`OPENED_WITHIN`]. A stream without a pending
+//! request is rejected.
+//!
+//! See `grpc/logs.rs`, `grpc/exec.rs` and `volumes` for the content of the streams.
 
 pub mod exec;
 pub mod logs;
@@ -60,8 +61,8 @@ impl<S> AgentStreams<S> {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the node's agent for a stream. `ask` puts the request with this id into the session's inbox, and returns
-    /// whether there was room.
+    /// Requests a stream from the node's agent. `ask` puts the request with this id in the session's inbox, and returns
+    /// whether it fit.
     ///
     /// # Errors
     /// When the node has no session, or its inbox is full.

@@ -1,9 +1,9 @@
-//! Writes backups of the replicated state: into the answer of a call, and by schedule into a folder or a bucket.
+//! Writes backups of the replicated state: to the response of a call, or on a schedule to a directory or bucket.
 //!
-//! Invariant: a scheduled backup counts only after it was read back. Only then are older ones deleted, and only scheduled
-//! ones of this cluster, which their headers tell.
-//! Deliberately not here: the format and the retention (`skein-master-backup`), and when one is due
-//! (`controllers/backups.rs`).
+//! Invariant: a scheduled backup counts only after it has been read back. Only then are older backups deleted, and only
+//! those whose headers identify them as scheduled backups of this cluster.
+//!
+//! See `skein-master-backup` for the format and retention, and `controllers/backups.rs` for the schedule.
 
 pub mod bucket;
 mod folder;
@@ -37,10 +37,10 @@ pub use self::{
 };
 use crate::security::Security;
 
-/// When backups are made if only the folder is set.
+/// The backup schedule if only the directory is configured.
 pub const DEFAULT_SCHEDULE: &str = "0 3 * * *";
 
-/// Where and when this master makes backups while it leads.
+/// Where and when this master takes backups while it is the leader.
 #[derive(Debug, Clone)]
 pub struct BackupPlan {
     pub target: BackupTarget,
@@ -48,16 +48,16 @@ pub struct BackupPlan {
 }
 
 impl BackupPlan {
-    /// `schedule` is a cron line in UTC.
+    /// `schedule` is a cron expression in UTC.
     ///
     /// # Errors
-    /// What is wrong with the line.
+    /// Describes why the expression is invalid.
     pub fn new(target: impl Into<BackupTarget>, schedule: &str) -> Result<Self, String> {
         let calendar = Calendar::of(&Schedule::new(schedule)).map_err(|error| error.to_string())?;
         Ok(Self { target: target.into(), calendar })
     }
 
-    /// When the next backup is due. Without an earlier one it is due at once.
+    /// When the next backup is due. If there is no earlier backup, it is due immediately.
     #[must_use]
     pub fn due(&self, last: Option<Timestamp>, now: Timestamp) -> Timestamp {
         // A backup of the future was made with a wrong clock.
@@ -152,7 +152,7 @@ impl Backups {
         }
     }
 
-    /// Looks for the last backup when this master begins to lead.
+    /// Looks up the latest backup when this master becomes the leader.
     pub async fn begin(&self, plan: &BackupPlan) {
         let cluster = self.0.store.snapshot().cluster_id();
         let mut stored = plan.target.list().await.unwrap_or_default().into_iter();
@@ -175,7 +175,7 @@ impl Backups {
         self.history().problem.clone()
     }
 
-    /// The result of the last restore test since this master leads.
+    /// The result of the last restore test since this master became the leader.
     #[must_use]
     pub fn restore_test(&self) -> Option<RestoreTest> {
         self.history().restore_test.clone()
@@ -269,7 +269,7 @@ impl Backups {
         Ok(header)
     }
 
-    /// Whether the newest backup should be tested now.
+    /// Whether the latest backup should be tested now.
     #[must_use]
     pub fn is_restore_test_due(&self) -> bool {
         let history = self.history();
@@ -277,7 +277,7 @@ impl Backups {
         history.last.is_some() && history.restore_test.as_ref().is_none_or(is_due)
     }
 
-    /// Tests whether the newest backup can be restored. Nothing is changed.
+    /// Tests whether the latest backup can be restored. Nothing is changed.
     ///
     /// # Errors
     /// Why it cannot be restored.

@@ -1,13 +1,13 @@
-//! Runs slow work on a thread of its own, so that it does not delay streams and timers.
+//! Runs slow work on a separate thread, so that it does not delay streams and timers.
 //!
-//! Invariant: a panic of the work continues in the task that waits for it.
+//! Invariant: a panic in the work propagates to the task that awaits it.
 
 use std::{any::Any, future, panic};
 
 /// Without its type, so that the code of tokio's tasks is compiled once and not for each caller.
 type Outcome = Box<dyn Any + Send>;
 
-/// Returns the result of `work`. Work that has begun continues if this future is dropped.
+/// Returns the result of `work`. Work that has started continues if this future is dropped.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match on_thread(Box::new(move || Box::new(work()))).await.downcast() {
         Ok(result) => *result,

@@ -1,8 +1,8 @@
-//! Metrics of this master and, while it leads, of the cluster. They are collected here and computed by the core's
-//! catalogue.
+//! Metrics about this master and, while it is the leader, about the cluster. The inputs are collected here, and the
+//! catalogue in `skein-master-metrics` computes the metrics.
 //!
-//! Invariant: recorded history, alert rules and scrapers all use the same samples. Only the leader reports metrics of
-//! the cluster, so sums over all masters are correct.
+//! Invariant: the recorded history, alert rules and scrapers all use the same samples. Only the leader reports cluster
+//! metrics, so sums across masters are correct.
 
 pub mod recorder;
 
@@ -35,7 +35,7 @@ pub struct ClusterMetrics {
 }
 
 impl ClusterMetrics {
-    /// Records the present samples into the history.
+    /// Records the current samples in the history.
     pub fn record(&self) {
         self.measurements.history.record(&self.store, |now| self.samples(now));
     }
@@ -100,7 +100,7 @@ fn of_master(store: &Store) -> Vec<Sample> {
     })
 }
 
-/// The metrics that this master exposes to a scraper. Only a leader has those of the `cluster`.
+/// The metrics that this master exposes to a scraper. Only the leader has the `cluster` metrics.
 #[must_use]
 pub fn exposition(store: &Store, cluster: Option<&ClusterMetrics>) -> String {
     let samples = match cluster {

@@ -1,9 +1,10 @@
-//! A connection that collects data which is ready to be written, and writes it together.
+//! A connection wrapper that coalesces pending writes. Reads pass through unchanged.
 //!
-//! Invariant: a write waits once for the tasks that are runnable now, and for nothing else. There is no timer, and an
-//! idle machine writes at once. Without this, a task that answers a call wakes its connection, the runtime runs the
-//! most recently woken task first, and a thousand answers that became ready together cost a thousand system calls.
-//! Deliberately not here: reading, which passes through unchanged.
+//! Without coalescing, a task that responds to a call wakes its connection, the runtime runs the most recently woken
+//! task first, and a thousand responses that became ready together cost a thousand system calls.
+//!
+//! Invariant: a write yields once to the tasks that are currently runnable and waits for nothing else. There is no
+//! timer, so an idle machine writes immediately.
 
 use std::{
     io,

@@ -1,8 +1,8 @@
-//! The leader's control loops. Each observes the state, decides (in `skein-master-planner` and its sibling crates) and
-//! proposes a command.
+//! The leader's control loops. Each observes the state, makes a decision (in `skein-master-planner` or a sibling crate)
+//! and proposes a command.
 //!
-//! Invariant: every loop runs only while this master is the leader, and is idempotent. A change that it missed, or a
-//! command that was lost, is found again by comparing the state.
+//! Invariant: every loop is idempotent and runs only while this master is the leader. A missed change or a lost command
+//! is detected by reconciling the state again.
 
 pub mod alerts;
 pub mod autoscaler;

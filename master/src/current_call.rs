@@ -1,7 +1,7 @@
-//! The call that is being answered: who made it, and what it changes.
+//! The context of the call being handled: who made it and what it changes.
 //!
-//! Invariant: set for every call that passed the access check (`server/access_check.rs`), and only while its handler
-//! runs. Code outside a call, such as the leader's controllers, has none.
+//! Invariant: the context is set for every call that passed the access check (`server/access_check.rs`), and only while
+//! its handler runs. Code outside a call, such as the leader's controllers, has no context.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -37,7 +37,7 @@ pub fn answer<F: Future>(call: Arc<Call>, handler: F) -> impl Future<Output = F:
     CALL.scope(call, handler)
 }
 
-/// The caller of the present call. Outside a call, the master itself acts.
+/// The caller of the current call. Outside a call, this is the master itself.
 #[must_use]
 pub fn caller() -> Caller {
     CALL.try_with(|call| call.caller.clone()).unwrap_or(Caller::Anybody)
@@ -52,7 +52,7 @@ pub fn node() -> Option<NodeId> {
     }
 }
 
-/// Notes what the present call changes.
+/// Records what the current call changes.
 pub fn changes(object: impl FnOnce() -> String) {
     let _outside = CALL.try_with(|call| {
         *call.object.lock().unwrap_or_else(PoisonError::into_inner) = object();

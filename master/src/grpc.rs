@@ -1,9 +1,9 @@
-//! The gRPC API: one file for each service, in which every call is decoded, executed and encoded, and the code that
-//! they share.
+//! The gRPC API: one file per service, which decodes, executes and encodes each call, plus shared code.
 //!
 //! Invariant: wire types are used only here and in `sessions`; all other modules use domain types. Errors are returned
 //! only as [`crate::status::CallError`].
-//! Deliberately not here: the servers and their limits (`server.rs`).
+//!
+//! See `server.rs` for the servers and their limits.
 
 mod access;
 pub mod agent;

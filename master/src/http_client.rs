@@ -1,10 +1,10 @@
-//! The masters' only HTTP client, for addresses that users configure: metric sources, receivers of alerts, and buckets
-//! with backups.
+//! The masters' only HTTP client, for user-configured addresses: metric sources, alert receivers and backup buckets.
 //!
-//! Invariant: a call ends within its [`Bounds`], whatever the server does. It uses one connection and one request, and
-//! limits the size of the body. Redirects are not followed, so a master contacts only the configured server.
-//! Deliberately not here: pooled connections (calls are seconds apart), retries, and the interpretation of answers
-//! (left to the callers).
+//! Invariant: a call completes or fails within its [`Bounds`], regardless of what the server does. It uses one
+//! connection for one request, and limits the body size. Redirects are not followed, so a master contacts only the
+//! configured server.
+//!
+//! Connections are not pooled, because calls are seconds apart. Callers handle retries and interpret responses.
 
 use std::{
     io,
@@ -35,9 +35,9 @@ const SAID_BYTES: usize = 200;
 /// The limits of one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// From the DNS lookup to the end of the body.
+    /// The timeout, measured from the DNS lookup to the end of the body.
     pub within: Duration,
-    /// Maximum size of the answer's body.
+    /// Maximum size of the response body.
     pub body_bytes: usize,
 }
 
@@ -96,7 +96,7 @@ impl Call {
     }
 }
 
-/// The answer of a server.
+/// A server's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     pub status: u16,
@@ -145,7 +145,7 @@ pub enum HttpError {
 }
 
 impl HttpError {
-    /// Whether a retry of the same call may succeed. A 4xx answer other than 408 and 429 is final.
+    /// Whether a retry of the same call may succeed. A 4xx response other than 408 and 429 is final.
     #[must_use]
     pub const fn may_pass(&self) -> bool {
         match self {
@@ -204,7 +204,7 @@ fn target(url: &str) -> Result<Target, String> {
 /// Sends the request.
 ///
 /// # Errors
-/// Any result other than a 2xx answer within the limits.
+/// Any result other than a 2xx response within the limits.
 pub async fn send(call: Call) -> Result<Answer, HttpError> {
     let answer = ask(call).await?;
     if answer.is_success() {
@@ -213,10 +213,10 @@ pub async fn send(call: Call) -> Result<Answer, HttpError> {
     Err(HttpError::Status { status: answer.status, said: first_line(&answer.body) })
 }
 
-/// Like [`send`], but also returns an answer with an error status, for callers that understand its body.
+/// Like [`send`], but also returns a response with an error status, for callers that understand its body.
 ///
 /// # Errors
-/// Any result other than a complete answer within the limits, and redirects.
+/// Any result other than a complete response within the limits, and redirects.
 pub async fn ask(call: Call) -> Result<Answer, HttpError> {
     let within = call.bounds.within;
     timeout(within, exchange(call)).await.unwrap_or(Err(HttpError::Late { within }))

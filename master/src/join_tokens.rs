@@ -1,5 +1,5 @@
-//! Tokens that the leader creates by itself, each for one node: for machines that it asks a provider for, and for agents of
-//! a cluster that is being secured.
+//! Single-node join tokens that the leader creates automatically: for machines that it requests from a provider, and
+//! for agents in a cluster that is migrating to TLS.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,9 +1,10 @@
-//! Runs the tasks that only the leader has, and gives the rest of the process access to them.
+//! Runs the leader-only tasks, and gives the rest of the process access to them.
 //!
-//! Invariant: leader-only tasks exist only inside [`Role::Leader`], and leaving that variant waits for their end. They
-//! see a state at least as new as the first entry of their own term: before one linearizable read no task starts, and
-//! no agent or caller is admitted.
-//! Deliberately not here: elections (`master/consensus`). Leadership is not a lock; only the log decides.
+//! Invariant: leader-only tasks exist only inside [`Role::Leader`], and leaving that variant waits for them to finish.
+//! They see a state at least as recent as the first entry of their term, because no task starts and no agent or caller
+//! is admitted until a linearizable read has completed. Leadership is not a lock; only the log is authoritative.
+//!
+//! See `master/consensus` for elections.
 
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
@@ -50,7 +51,7 @@ const ANNOUNCE_EVERY: Duration = Duration::from_secs(30);
 /// Limit for starting the tasks of a newly elected leader.
 const STARTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// What the API reaches on the leader. A new term begins with new services.
+/// The services that the API uses on the leader. Each term starts with new services.
 #[derive(Debug)]
 pub struct LeaderServices {
     /// For the sessions of agents.
@@ -68,7 +69,7 @@ pub struct LeaderServices {
     pub alerts: Arc<LeaderAlerts>,
 }
 
-/// Gives access to the leader's services while this master leads.
+/// Gives access to the leader's services while this master is the leader.
 #[derive(Debug, Clone)]
 pub struct LeaderHandle {
     store: Store,
@@ -149,7 +150,7 @@ impl RoleKeeper {
         (Self { config }, handle)
     }
 
-    /// Sets the folder whose programs pools may run.
+    /// Sets the directory of executables that pools may run.
     #[must_use]
     pub fn with_provider_dir(mut self, folder: Option<PathBuf>) -> Self {
         self.config.provider_dir = folder;
@@ -184,7 +185,7 @@ impl RoleKeeper {
         self
     }
 
-    /// Runs until `stop`; then the leader's tasks have ended.
+    /// Runs until `stop`, and returns once the leader's tasks have finished.
     pub async fn run(self, stop: CancellationToken) {
         let mut leadership = self.config.store.leadership();
         let mut role = Role::Follower;

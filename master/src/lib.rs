@@ -1,8 +1,9 @@
-//! The master process: the API, the sessions of agents, and the leader's control loops.
+//! The master process: the API, agent sessions, and the leader's control loops.
 //!
-//! Invariant: decisions are made in the four pure crates (planner, autoscaler, metrics, state); this crate carries them
-//! out. Input from outside causes a typed error, never a panic.
-//! Deliberately not here: Raft (`master/consensus`).
+//! Invariant: the four pure crates (planner, autoscaler, metrics, state) make the decisions, and this crate executes
+//! them. Invalid external input causes a typed error, never a panic.
+//!
+//! See `master/consensus` for Raft.
 
 pub mod agent_streams;
 pub mod backup;

@@ -1,8 +1,9 @@
-//! Accepts connections of masters, agents and users, with or without TLS.
+//! Accepts connections from masters, agents and users, with or without TLS.
 //!
-//! Invariant: a peer that is slow in its handshake delays no other one, and no client can keep others out with
-//! handshakes that it does not finish.
-//! Deliberately not here: what a caller may do (`server/access_check.rs`).
+//! Invariant: a slow handshake does not delay other peers, and a client cannot lock others out by leaving handshakes
+//! unfinished.
+//!
+//! See `server/access_check.rs` for authorization.
 
 use std::{
     collections::HashMap,
@@ -62,7 +63,7 @@ impl Incoming {
     }
 }
 
-/// The other end of a connection, as far as it was proved.
+/// The remote end of a connection, to the extent that it was authenticated.
 #[derive(Debug, Clone)]
 pub struct Peer {
     /// `None` for this master's own socket.
@@ -167,7 +168,7 @@ impl Drop for UnfinishedHandshake {
 /// Which clients a port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
-    /// Agents, users and programs.
+    /// Agents, users and API clients.
     Api,
     /// Other masters.
     Cluster,

@@ -1,8 +1,8 @@
-//! Recent load reports of each node's balancer, in the leader's memory.
+//! Recent load reports from each node's balancer, held in the leader's memory.
 //!
-//! Invariant: reports are neither replicated nor kept when leadership ends. A node without a session has no reports,
-//! which means "unknown", never "zero". Reports are timed by the node's own clock, so differences between clocks have
-//! no effect.
+//! Invariant: reports are not replicated and are discarded when leadership is lost. A node without a session has no
+//! reports, which means "unknown", never "zero". Reports are timed by the node's own clock, so clock skew has no
+//! effect.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -44,7 +44,7 @@ impl LoadStore {
         report
     }
 
-    /// Drops the node's reports, because its session has ended.
+    /// Drops the node's reports, because its session has closed.
     pub fn forget(&self, node: NodeId) {
         self.lock().remove(&node);
     }

@@ -1,6 +1,8 @@
-//! Loads the configuration, starts the master, waits for a signal and stops the master. Or recovers or restores its data.
+//! Loads the configuration, starts the master, and stops it on a signal. Alternatively, recovers or restores the
+//! master's data.
 //!
-//! Invariant: the exit code is 0 after a stop, 64 for wrong usage, 74 when the data cannot be used, and 1 otherwise.
+//! Invariant: the exit code is 0 after a clean shutdown, 64 for a usage error, 74 if the data is unusable, and 1
+//! otherwise.
 
 use std::{error::Error, path::Path, process::ExitCode};
 

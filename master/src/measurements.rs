@@ -17,12 +17,12 @@ use crate::{load::LoadStore, usage::UsageStore};
 pub struct Measurements {
     pub usage: Arc<UsageStore>,
     pub load: Arc<LoadStore>,
-    /// Recent metrics, from which alert rules and queries are answered.
+    /// Recent metrics, used for alert rules and queries.
     pub history: Arc<MetricHistory>,
 }
 
 impl Measurements {
-    /// Drops the newest samples of a node, because its session has ended.
+    /// Drops the node's latest samples, because its session has closed.
     pub fn forget(&self, node: NodeId) {
         self.usage.forget(node);
         self.load.forget(node);

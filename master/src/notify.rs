@@ -1,8 +1,8 @@
-//! Sends notifications of alerts to receivers: webhook, Alertmanager, e-mail, program.
+//! Sends alert notifications to receivers: webhook, Alertmanager, email, or an executable.
 //!
-//! Invariant: one call is one attempt with a time limit, and its content depends only on its arguments.
-//! Deliberately not here: which receiver is notified when (`alert::notices` of the core), retries
-//! (`controllers/alerts`).
+//! Invariant: each call is a single attempt with a timeout, and its content depends only on its arguments.
+//!
+//! See `skein-master-metrics` for which receiver is notified when, and `controllers/alerts` for retries.
 
 mod email;
 pub mod leaderless;
@@ -40,7 +40,7 @@ pub enum NotifyError {
 }
 
 impl NotifyError {
-    /// Whether the receiver may have accepted the notification anyway: it was sent, but no answer arrived.
+    /// Whether the receiver may have accepted the notification anyway: it was sent, but no response arrived.
     #[must_use]
     pub fn may_be_taken(&self) -> bool {
         use HttpError::{BrokenOff, Exchange, Late, Status, TooLong};
@@ -68,7 +68,7 @@ impl NotifyError {
 /// Sends notifications, within what this master allows.
 #[derive(Debug, Clone, Default)]
 pub struct Notifier {
-    /// Folder of the programs that receivers may run; `None` allows none.
+    /// Directory of the executables that receivers may run; `None` allows none.
     pub programs: Option<PathBuf>,
 }
 

@@ -1,8 +1,8 @@
-//! A bounded queue of messages to one client, ended by a final status.
+//! A bounded queue of messages to one client, terminated by a final status.
 //!
-//! Invariant: messages queued before [`Outbox::finish`] are delivered before the final status. A client that is told
-//! where to resume has therefore received everything up to there. A client can occupy only as much memory as its queue
-//! holds, and one that does not read delays only its own sender.
+//! Invariant: messages queued before [`Outbox::finish`] are delivered before the final status, so a client that
+//! receives a resume position has received everything up to it. A client's memory use is limited to its queue, and a
+//! client that stops reading delays only its own sender.
 
 use std::{
     pin::Pin,
@@ -19,7 +19,7 @@ use crate::status::CallError;
 
 type LastWord = Arc<Mutex<Option<Status>>>;
 
-/// The sending end.
+/// The sending side.
 #[derive(Debug)]
 pub struct Outbox<T> {
     /// Boxed, so that an empty slot does not take the size of the largest message.
@@ -52,7 +52,7 @@ pub fn outbox<T>(length: usize) -> (Outbox<T>, Delivery<T>) {
 }
 
 impl<T: Send> Outbox<T> {
-    /// Queues a message, waiting at most `patience` for room.
+    /// Queues a message, waiting at most `patience` for capacity.
     pub async fn send(&self, message: T, patience: Duration) -> Result<(), NotQueued> {
         match self.queue.try_send(Box::new(message)) {
             Ok(()) => Ok(()),
@@ -66,12 +66,12 @@ impl<T: Send> Outbox<T> {
         }
     }
 
-    /// Ends once the client is gone.
+    /// Resolves when the client disconnects.
     pub async fn gone(&self) {
         self.queue.closed().await;
     }
 
-    /// Ends the stream with this error, after the queued messages.
+    /// Closes the stream with this error, after the queued messages.
     pub fn finish(self, error: CallError) {
         *self.last_word.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.into());
     }

@@ -1,9 +1,9 @@
-//! Providers create and delete the machines of node pools; one trait covers all kinds.
+//! Providers create and delete the machines of node pools. One trait covers all kinds of provider.
 //!
-//! Invariant: every call ends within the pool's call timeout, and every answer is validated before it is used. A call
-//! may be repeated, so providers receive names or target sizes, never "one more".
-//! Deliberately not here: when to call a provider (`skein_master_planner::node_pools`), and what follows from a
-//! failure.
+//! Invariant: every call completes or fails within the pool's call timeout, and every response is validated before use.
+//! Calls may be retried, so they are idempotent: providers receive names or target sizes, never "one more".
+//!
+//! See `skein_master_planner::node_pools` for when providers are called.
 
 pub mod exec;
 pub mod externalgrpc;
@@ -57,7 +57,7 @@ pub trait Provider: fmt::Debug + Send + Sync {
 /// What providers need to know about this master.
 #[derive(Debug, Clone, Default)]
 pub struct ProviderContext {
-    /// The folder whose programs may be run.
+    /// The directory of executables that may be run.
     pub folder: Option<PathBuf>,
     /// API addresses of the masters, for new nodes.
     pub masters: Vec<String>,

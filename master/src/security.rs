@@ -1,9 +1,10 @@
-//! What this master needs to encrypt its connections and to know its callers.
+//! The key material that this master uses to encrypt its connections and authenticate its callers.
 //!
-//! Invariant: a cluster without a cluster key speaks plain text and trusts everybody who reaches its ports, as clusters
-//! did before there were keys. Everything else follows from the key. The replicated state says which key is the present
-//! one; a master holds a new key before the state names it.
-//! Deliberately not here: accepting connections (`listener.rs`), the decision about a call (`server/access_check.rs`).
+//! Invariant: a cluster without a cluster key uses plaintext and trusts anyone who can reach its ports, as all clusters
+//! did before keys were introduced. Everything else is derived from the key. The replicated state identifies the
+//! current key, and a master holds a new key before the state refers to it.
+//!
+//! See `listener.rs` for accepting connections and `server/access_check.rs` for authorizing calls.
 
 mod key_files;
 mod key_ring;
@@ -100,7 +101,7 @@ impl Security {
     /// `names`: host names and addresses at which clients reach the API.
     ///
     /// # Errors
-    /// The TLS library refuses the key.
+    /// The TLS library rejects the key.
     pub fn new(ring: KeyRing, files: KeyFiles, names: Vec<String>) -> Result<Self, rustls::Error> {
         let api = ArcSwap::from_pointee(ApiServer::new(&ring.present.key, &names, SystemTime::now())?);
         let clients = Arc::new(ArcSwap::from_pointee(ring.clients()));
@@ -157,7 +158,7 @@ impl Security {
         self.0.as_ref().map(|keys| keys.api.load_full())
     }
 
-    /// The key with which another master connects that asks for this name.
+    /// The key for a connection from another master that requests this server name.
     #[must_use]
     pub fn key_for_name(&self, name: Option<&str>) -> Option<HeldKey> {
         self.0.as_ref().map(|keys| keys.ring.load().for_name(name).clone())
@@ -182,10 +183,10 @@ impl Security {
         self.0.as_ref().map(|keys| Trust::masters(keys.clients.clone(), Arc::default()))
     }
 
-    /// Saves a key that may replace the present one, and accepts it from now on.
+    /// Stores a candidate for the next key, and accepts it from now on.
     ///
     /// # Errors
-    /// Then this master does not have the key.
+    /// On any error, this master does not have the key.
     pub fn store_next(&self, key: ClusterKey, access: &AccessState) -> Result<(), KeyChangeError> {
         let Some(keys) = &self.0 else { return Err(KeyChangeError::Unrelated) };
         let files = keys.files.lock().unwrap_or_else(PoisonError::into_inner);
@@ -200,10 +201,10 @@ impl Security {
         Ok(())
     }
 
-    /// Uses the cluster key that the state names, and locks or unlocks the files as the state says.
+    /// Switches to the cluster key that the state specifies, and locks or unlocks the key files to match the state.
     ///
     /// # Errors
-    /// What this master cannot do.
+    /// Describes the step that this master could not perform.
     pub fn follow(&self, access: &AccessState) -> Result<(), KeyChangeError> {
         let Some(keys) = &self.0 else { return Ok(()) };
         let files = keys.files.lock().unwrap_or_else(PoisonError::into_inner);
@@ -241,15 +242,15 @@ impl Security {
         self.0.as_ref().is_none_or(|keys| keys.accepts_plain.load(Ordering::Relaxed))
     }
 
-    /// Allows or ends connections without TLS.
+    /// Allows or disables plaintext connections.
     pub fn accept_plain(&self, accepted: bool) {
         if let Some(keys) = &self.0 {
             keys.accepts_plain.store(accepted, Ordering::Relaxed);
         }
     }
 
-    /// Ends connections without TLS if the state says so, before any is accepted: a restored backup is of a cluster that
-    /// requires TLS.
+    /// Disables plaintext connections, before any is accepted, if the state requires TLS. This happens when a backup of
+    /// such a cluster is restored.
     pub fn heed(&self, access: &AccessState) {
         if access.requires_tls {
             self.accept_plain(false);
@@ -278,8 +279,8 @@ impl Security {
         clients.map(|clients| recent(&clients)).unwrap_or_default()
     }
 
-    /// Renews the certificate of the API until `stop`, also when the clock was set, because its dates are wrong then. Open
-    /// connections keep theirs.
+    /// Renews the API certificate until `stop`. It is also renewed when the system clock jumps, because its validity
+    /// period is then wrong. Open connections keep their certificate.
     pub async fn renew(self, stop: CancellationToken) {
         let Some(keys) = self.0 else { return };
         let mut made = Beginning::now();

@@ -1,8 +1,9 @@
-//! Assembles a running master from a configuration. This is the only place that connects its parts.
+//! Assembles a running master from a configuration. This is the only place where its components are wired together.
 //!
-//! Invariant: nothing is served before the store is open. When [`MasterHandle::stop`] returns, every task has ended and
-//! the data folder can be opened again. The limits of both ports are set here.
-//! Deliberately not here: flags and files (`config.rs`), signals (`main.rs`).
+//! Invariant: nothing is served before the store is open. When [`MasterHandle::stop`] returns, every task has finished
+//! and the data directory can be reopened. The limits for both ports are set here.
+//!
+//! See `config.rs` for flags and configuration files, and `main.rs` for signal handling.
 
 mod access_check;
 mod audit;
@@ -91,7 +92,7 @@ pub struct MasterConfig {
     pub cluster_address: SocketAddr,
     /// Where `/metrics` is served.
     pub metrics_address: Option<SocketAddr>,
-    /// Folder of the programs that receivers of alerts may run; `None` allows none.
+    /// Directory of the executables that alert receivers may run; `None` allows none.
     pub alert_programs: Option<PathBuf>,
     /// `host:port` under which others reach the API; `None` means the listen address.
     pub advertise_api_address: Option<String>,
@@ -99,7 +100,7 @@ pub struct MasterConfig {
     /// be added.
     pub initial_masters: Vec<(String, String)>,
     pub timing: Timing,
-    /// What this master tells the others about its version. Tests let it stand for an earlier one.
+    /// The version that this master advertises to its peers. Tests set it to simulate an earlier version.
     pub version: MasterVersion,
     /// How long all masters must have run a new version before its functions can be used.
     pub upgrade_delay: Duration,
@@ -107,9 +108,9 @@ pub struct MasterConfig {
     /// Time between two passes of the autoscaler.
     pub autoscale_period: Duration,
     pub limits: Limits,
-    /// Folder of the programs that pools may run; `None` allows none.
+    /// Directory of the executables that pools may run; `None` allows none.
     pub provider_dir: Option<PathBuf>,
-    /// Where and when backups are made while this master leads; `None` = never.
+    /// Where and when backups are taken while this master is the leader; `None` = never.
     pub backup: Option<BackupPlan>,
     /// Where the cluster key comes from. Without one, nothing is encrypted.
     pub cluster_key: KeySource,
@@ -225,7 +226,7 @@ impl Master {
     /// Binds the ports and starts the master.
     ///
     /// # Errors
-    /// When a port is taken or the data folder cannot be used.
+    /// When a port is in use or the data directory cannot be used.
     pub async fn start(config: MasterConfig) -> Result<MasterHandle, StartError> {
         Self::bind(config).await?.start().await
     }
@@ -280,7 +281,7 @@ impl BoundMaster {
     /// Opens the data and starts the master.
     ///
     /// # Errors
-    /// When the data folder cannot be used.
+    /// When the data directory cannot be used.
     pub fn start(self) -> BoxFuture<'static, Result<MasterHandle, StartError>> {
         Box::pin(self.assemble())
     }
@@ -573,7 +574,7 @@ impl MasterHandle {
         })
     }
 
-    /// Stops without transferring leadership, as in a crash, but closes the data folder.
+    /// Stops without transferring leadership, as in a crash, but closes the data directory.
     pub fn halt(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.stop_roles.cancel();

@@ -1,8 +1,9 @@
-//! Sessions of agents: each receives the agent's reports and sends its assignments.
+//! Agent sessions. Each session receives an agent's reports and sends it its assignments.
 //!
-//! Invariant: sessions exist only while this master is the leader. When leadership ends, every session is redirected and
-//! closed before the role changes.
-//! Deliberately not here: what agents do with assignments (`agent`), which nodes are alive (`liveness`).
+//! Invariant: sessions exist only while this master is the leader. When it loses leadership, every session is
+//! redirected and closed before the role changes.
+//!
+//! See `agent` for how assignments are executed and `liveness` for failure detection.
 
 pub mod dispatcher;
 pub mod drains;
@@ -72,7 +73,7 @@ pub struct SessionContext {
     pub tasks: TermTasks,
 }
 
-/// Serves one agent's stream until it ends, as one of the leader's tasks. `node`: the node whose key the agent has shown.
+/// Serves one agent's stream until it closes, as a leader task. `node` is the node that the agent authenticated as.
 pub fn start(
     context: Arc<SessionContext>,
     inbound: Streaming<v1::SessionRequest>,
@@ -96,7 +97,7 @@ pub fn start(
     });
 }
 
-/// Tells an agent where the leader is, as far as this master knows.
+/// Redirects an agent to the leader, if this master knows it.
 #[must_use]
 pub fn redirect(store: &Store) -> v1::Redirect {
     let leader = store.leadership().borrow().leader.clone();

@@ -1,8 +1,8 @@
 //! The only mapping from errors to `tonic::Status`, with google.rpc details.
 //!
 //! Invariant: every error that a caller can receive is a [`CallError`], and each has one code and one stable reason
-//! (`ErrorInfo.reason`, domain `skein.io`). Clients branch on those, never on the text.
-//! Deliberately not here: logging. An error that is returned to a caller is not also logged.
+//! (`ErrorInfo.reason`, domain `skein.io`). Clients branch on these, never on the message. An error that is returned to
+//! a caller is not also logged.
 
 mod exec;
 mod volume;
@@ -114,12 +114,12 @@ pub enum CallError {
     Stopping,
     #[error("the request is too large: {0}")]
     RequestTooLarge(String),
-    /// The leader's answer, forwarded.
+    /// The leader's response, forwarded.
     #[error("{0}")]
     Forwarded(Status),
 }
 
-/// Why a call is refused before any handler sees it.
+/// Why a call is denied before it reaches a handler.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
     #[error("this call needs a login: skein login, or the header authorization: Bearer skt_...")]
@@ -156,7 +156,7 @@ const fn role(access: Access) -> &'static str {
 }
 
 impl AccessError {
-    /// The stable reason, for programs and the audit log.
+    /// The stable reason, for clients and the audit log.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -171,7 +171,7 @@ impl AccessError {
         }
     }
 
-    /// Who was refused, as far as that is known.
+    /// The caller that was denied, if known.
     #[must_use]
     pub fn caller(&self) -> Option<String> {
         match self {
@@ -182,7 +182,7 @@ impl AccessError {
     }
 }
 
-/// Why an agent's session or log stream is refused or ended.
+/// Why an agent's session or log stream is rejected or closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     #[error("the first message must be a Hello, within {within:?}")]
@@ -226,8 +226,8 @@ pub enum SessionError {
     UnknownStream { what: &'static str, id: String },
 }
 
-/// Interprets the error that ended a peer's stream. An unreadable message is the peer's fault, and the peer is told so.
-/// With every other error (`None`) the peer is gone.
+/// Interprets the error that terminated a peer's stream. A malformed message is the peer's fault and is reported to the
+/// peer. Any other error (`None`) means that the peer is gone.
 #[must_use]
 pub fn end_of_stream(status: Status) -> Option<CallError> {
     match status.code() {

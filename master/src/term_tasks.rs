@@ -1,7 +1,8 @@
-//! The tasks that run only while this master is the leader, and their common end.
+//! The tasks that run only while this master is the leader, and their joint shutdown.
 //!
-//! Invariant: when [`TermTasks::end`] returns, every task that was started here has ended.
-//! Deliberately not here: which tasks there are, and when a term begins and ends (`leadership`).
+//! Invariant: when [`TermTasks::end`] returns, every task that was started here has finished.
+//!
+//! See `leadership` for the list of tasks and for when a term starts and ends.
 
 use futures_util::FutureExt as _;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -17,12 +18,12 @@ pub struct TermTasks {
 }
 
 impl TermTasks {
-    /// Starts a task. It must end soon after [`TermTasks::stopped`] resolves.
+    /// Starts a task. It must finish soon after [`TermTasks::stopped`] resolves.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tracker.spawn(task.boxed());
     }
 
-    /// Starts a task that is dropped when this master's leadership ends.
+    /// Starts a task that is dropped when this master loses leadership.
     pub fn spawn_until_end(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         self.spawn(async move {
@@ -30,7 +31,7 @@ impl TermTasks {
         });
     }
 
-    /// Starts a task that a leader cannot do without. If it panics, the process ends and another master takes over.
+    /// Starts a task that is essential to the leader. If it panics, the process exits and another master takes over.
     pub fn spawn_vital<F>(&self, name: &'static str, run: impl FnOnce(CancellationToken) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -46,12 +47,12 @@ impl TermTasks {
         });
     }
 
-    /// Resolves when this master's leadership ends.
+    /// Resolves when this master loses leadership.
     pub async fn stopped(&self) {
         self.stop.cancelled().await;
     }
 
-    /// Stops all tasks, and waits for their end.
+    /// Stops all tasks and waits for them to finish.
     pub async fn end(&self) {
         self.stop.cancel();
         self.tracker.close();

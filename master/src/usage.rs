@@ -1,7 +1,7 @@
-//! The newest resource usage of each node and instance, in the leader's memory.
+//! The latest resource usage of each node and instance, held in the leader's memory.
 //!
-//! Invariant: samples are neither replicated nor kept when leadership ends. A node without a session has no samples,
-//! which means "unknown", never "zero".
+//! Invariant: samples are not replicated and are discarded when leadership is lost. A node without a session has no
+//! samples, which means "unknown", never "zero".
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,7 +25,7 @@ struct NodeSamples {
     instances: BTreeMap<InstanceId, InstanceUsage>,
 }
 
-/// The newest samples, by node.
+/// The latest samples, by node.
 #[derive(Debug, Default)]
 pub struct UsageStore(Mutex<HashMap<NodeId, NodeSamples>>);
 
@@ -44,18 +44,18 @@ impl UsageStore {
         samples.instances.retain(|_, usage| newest.since(usage.at) < KEEP);
     }
 
-    /// Drops the node's samples, because its session has ended.
+    /// Drops the node's samples, because its session has closed.
     pub fn forget(&self, node: NodeId) {
         self.lock().remove(&node);
     }
 
-    /// The newest sample of every node that has one, unchanged.
+    /// The latest sample of every node that has one, unchanged.
     #[must_use]
     pub fn hosts(&self) -> BTreeMap<NodeId, HostUsage> {
         self.lock().iter().filter_map(|(node, samples)| Some((*node, samples.host?))).collect()
     }
 
-    /// The newest sample of every container that has one, unchanged.
+    /// The latest sample of every container that has one, unchanged.
     #[must_use]
     pub fn containers(&self) -> BTreeMap<InstanceId, InstanceUsage> {
         let nodes = self.lock();
@@ -63,7 +63,7 @@ impl UsageStore {
         all.map(|(instance, usage)| (*instance, *usage)).collect()
     }
 
-    /// The newest sample of an instance.
+    /// The latest sample of an instance.
     #[must_use]
     pub fn newest(&self, node: NodeId, instance: InstanceId) -> Option<InstanceUsage> {
         self.lock().get(&node)?.instances.get(&instance).copied()
@@ -86,7 +86,7 @@ impl UsageStore {
             .collect()
     }
 
-    /// The newest sample of every node that has one, in the order of ids.
+    /// The latest sample of every node that has one, in id order.
     #[must_use]
     pub fn nodes(&self, state: &ClusterState) -> Vec<v1::NodeUsage> {
         let nodes = self.lock();
@@ -101,7 +101,7 @@ impl UsageStore {
         sampled.collect()
     }
 
-    /// The newest sample of every running instance that has one, of all services or of one.
+    /// The latest sample of every running instance that has one, for all services or for one.
     #[must_use]
     pub fn instances(&self, state: &ClusterState, service: Option<ServiceId>) -> Vec<v1::InstanceUsage> {
         let nodes = self.lock();

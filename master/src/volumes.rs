@@ -1,9 +1,8 @@
-//! Backs up and restores the volumes of replicas, and copies volumes: the leader gives tasks to the agents, stops replicas where that is
-//! needed, and records the results.
+//! Backs up, restores and copies volumes. The leader assigns tasks to agents, stops replicas when necessary, and
+//! records the results. Only agents read and write the repository.
 //!
-//! Invariant: at most one backup or restore of a replica runs at a time. Old backups are deleted only while nothing else
-//! uses the repository. What a leader leaves behind follows from the state, so the next one continues it.
-//! Deliberately not here: the repository itself, which only the agents read and write.
+//! Invariant: at most one backup or restore runs per replica at a time. Old backups are deleted only while nothing else
+//! is using the repository. A leader's unfinished work can be derived from the state, so the next leader resumes it.
 
 mod agent_task;
 mod backup;
@@ -83,7 +82,7 @@ impl Replica {
             .cloned()
     }
 
-    /// Whether programs can run in its container.
+    /// Whether commands can run in its container.
     #[must_use]
     pub fn is_ready(&self, state: &ClusterState) -> bool {
         self.instance(state).is_some_and(|instance| instance.is_ready())

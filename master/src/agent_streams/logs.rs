@@ -12,7 +12,7 @@ use crate::status::{CallError, end_of_stream};
 pub struct AgentLogs {
     pub first: v1::PushLogsRequest,
     pub rest: Streaming<v1::PushLogsRequest>,
-    /// Receives the answer for the agent. Without one, the caller needs no more.
+    /// Receives the response for the agent. Dropping it without a response means that the caller needs no more output.
     pub end: oneshot::Sender<Result<(), CallError>>,
 }
 
@@ -20,7 +20,7 @@ pub struct AgentLogs {
 pub type LogStreams = AgentStreams<AgentLogs>;
 
 impl LogStreams {
-    /// Hands an agent's stream to the waiting call, and returns when that call needs no more of it.
+    /// Hands an agent's stream to the waiting call, and returns when that call is done with it.
     pub async fn receive(&self, mut pushed: Streaming<v1::PushLogsRequest>) -> Result<(), CallError> {
         let Some(first) = next_message(&mut pushed).await? else { return Ok(()) };
         let (end, ended) = oneshot::channel();

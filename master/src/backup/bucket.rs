@@ -1,8 +1,9 @@
-//! Reads and writes backups in a folder of an S3 bucket.
+//! Reads and writes backups under a prefix in an S3 bucket.
 //!
-//! Invariant: requests are signed with the keys of the settings. No other service is asked for keys, such as the metadata
-//! address of a cloud. Every call ends within a time that follows from its size.
-//! Deliberately not here: connections (`http_client.rs`), and which backups are deleted (`stored.rs`).
+//! Invariant: requests are signed with the configured credentials. Credentials are never fetched from another service,
+//! such as a cloud's metadata endpoint. Every call has a timeout derived from its size.
+//!
+//! See `http_client.rs` for connections and `stored.rs` for which backups are deleted.
 
 mod error;
 mod settings;
@@ -40,7 +41,7 @@ const PAGE_BYTES: u64 = 8 * 1024 * 1024;
 /// Pages of a list that are read. A server that repeats one would otherwise be asked for ever.
 const MOST_PAGES: usize = 100;
 
-/// A folder in a bucket. As text: `s3://BUCKET/FOLDER`.
+/// A prefix in a bucket, written as `s3://BUCKET/PREFIX`.
 #[derive(Debug, Clone)]
 pub struct BucketFolder {
     bucket: Bucket,
@@ -92,7 +93,7 @@ impl BucketFolder {
         Ok(Self { bucket, credentials, prefix, pauses: PAUSES.to_vec() })
     }
 
-    /// Sets the pauses before a failed call is repeated.
+    /// Sets the delays between retries of a failed call.
     #[must_use]
     pub fn with_pauses(mut self, pauses: &[Duration]) -> Self {
         self.pauses = pauses.to_vec();
@@ -102,7 +103,7 @@ impl BucketFolder {
     /// Returns all backups, newest first. Only their headers are read.
     ///
     /// # Errors
-    /// When the bucket does not answer as expected.
+    /// When the bucket does not respond as expected.
     pub async fn list(&self) -> Result<Vec<StoredBackup>, BucketError> {
         // The object that stands for the folder itself is empty.
         let objects = self.objects().await?.into_iter().filter(|(_, bytes)| *bytes > 0);

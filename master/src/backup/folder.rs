@@ -1,6 +1,6 @@
-//! The folder with scheduled backups.
+//! The directory for scheduled backups.
 //!
-//! Invariant: a file is a backup by its content, not by its name. An incomplete one is never listed.
+//! Invariant: a backup is recognized by its content, not by its file name. An incomplete backup is never listed.
 
 use std::{
     fs::{self, File},
@@ -19,7 +19,7 @@ use super::stored::{StoredBackup, expired, newest_first, verify};
 
 const INCOMPLETE: &str = "incomplete";
 
-/// Returns all backups, newest first. A folder that does not exist has none.
+/// Returns all backups, newest first. The list is empty if the directory does not exist.
 pub(super) fn list(folder: &Path) -> io::Result<Vec<StoredBackup>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

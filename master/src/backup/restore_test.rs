@@ -1,7 +1,8 @@
-//! Tests regularly whether the newest backup can be restored, in memory only.
+//! Periodically verifies, in memory, that the latest backup can be restored.
 //!
-//! Invariant: the backup is read from where it is kept, as for a real restore. Nothing is written.
-//! Deliberately not here: the rules of a state and the planner (`skein-master-state`, `skein-master-planner`).
+//! Invariant: the backup is read from its storage location, as in a real restore. Nothing is written.
+//!
+//! The checks use the state invariants in `skein-master-state` and the planner in `skein-master-planner`.
 
 use std::{
     io::{self, Cursor},

@@ -1,6 +1,7 @@
-//! The backups in a folder or bucket, and which of them are no longer needed.
+//! Lists the backups in a directory or bucket, and determines which are no longer needed.
 //!
-//! Invariant: the header in a file decides, not its name. Only scheduled backups of the same cluster are ever deleted.
+//! Invariant: a file's header is authoritative, not its name. Only scheduled backups of the same cluster are ever
+//! deleted.
 
 use std::io::{Read, Seek};
 
@@ -9,10 +10,10 @@ use skein_master_backup::{BackupError, Header, file, retention};
 use skein_master_state::invariant;
 use skein_security::ClusterKey;
 
-/// A backup in a folder or bucket.
+/// A backup in a directory or bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBackup {
-    /// Its name in the folder.
+    /// Its file name in the directory or under the prefix.
     pub file: String,
     pub bytes: u64,
     pub header: Header,

@@ -1,4 +1,4 @@
-//! Where scheduled backups are kept: a folder of this machine, or one in a bucket.
+//! The destination of scheduled backups: a local directory or a prefix in a bucket.
 
 use std::{
     fmt, fs, io,
@@ -74,10 +74,10 @@ impl BackupTarget {
         if needless.is_empty() { Ok(Self::Folder(path.to_owned())) } else { Err(needless) }
     }
 
-    /// Returns all backups, newest first. Also those of other clusters, and copies that somebody put there.
+    /// Returns all backups, newest first, including backups of other clusters and copies added manually.
     ///
     /// # Errors
-    /// When the place cannot be read.
+    /// When the location cannot be read.
     pub async fn list(&self) -> Result<Vec<StoredBackup>, ReadError> {
         match self {
             Self::Folder(folder) => aside(folder, folder::list).await,
@@ -85,10 +85,10 @@ impl BackupTarget {
         }
     }
 
-    /// Like [`Self::list`], for a user who waits: a call that fails is not repeated.
+    /// Like [`Self::list`], but without retries, because a user is waiting.
     ///
     /// # Errors
-    /// When the place cannot be read.
+    /// When the location cannot be read.
     pub async fn list_once(&self) -> Result<Vec<StoredBackup>, ReadError> {
         match self {
             Self::Folder(_) => self.list().await,

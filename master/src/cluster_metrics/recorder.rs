@@ -1,7 +1,8 @@
-//! Records the present metrics into the leader's recent history, every 15 seconds.
+//! Records the current metrics in the leader's history every 15 seconds.
 //!
-//! Invariant: the recorder only reads. A recording that is missed is not repeated later.
-//! Deliberately not here: what is recorded (`series`), what follows from it (`alerts`).
+//! Invariant: the recorder only reads. A missed recording is not made up later.
+//!
+//! See `series` for the storage and `alerts` for rule evaluation.
 
 use std::{sync::Arc, time::Duration};
 

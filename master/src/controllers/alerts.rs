@@ -1,11 +1,12 @@
-//! Alerting: evaluates the rules after each recording, sends the notifications that are due, and records the results in
-//! the log.
+//! The alerting loop: evaluates the rules after each recording, sends the notifications that are due, and records the
+//! results in the log.
 //!
-//! Invariant: the core decides. Its decisions are proposed as one command in each pass, and only if something changed.
-//! A group has at most one notification in flight. The log records it before it is sent, and the next one waits until
-//! the log has the result. If the leader fails in between, the next leader sends the notification again: receivers may
-//! see duplicates but miss nothing.
-//! Deliberately not here: which alerts fire (`alert` of the core), how a receiver is notified (`notify`).
+//! Invariant: `skein-master-metrics` makes the decisions. They are proposed as one command per pass, and only if
+//! something changed. A group has at most one notification in flight. It is logged before it is sent, and the next one
+//! waits until its result is logged. If the leader fails in between, the next leader resends the notification, so
+//! receivers may see duplicates but miss nothing.
+//!
+//! See `notify` for delivery to receivers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -102,7 +103,7 @@ struct Alarms {
     went: mpsc::Sender<Went>,
 }
 
-/// Runs until this master's leadership ends. Notifications are sent by tasks of their own.
+/// Runs until this master loses leadership. Notifications are sent from separate tasks.
 pub async fn run(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAlerts>, tasks: TermTasks) {
     tokio::select! {
         () = watch(store, history, shared, tasks.clone()) => {}

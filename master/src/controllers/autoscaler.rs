@@ -1,10 +1,11 @@
-//! The autoscaler's loop: computes the number of replicas from load and usage. It asks the core every few seconds, and
-//! at once when requests wait for a service that is scaled to zero. All changes of a pass are proposed together.
+//! The autoscaler loop: computes replica counts from load and usage. A pass runs every few seconds, and immediately
+//! when requests are waiting for a service that is scaled to zero. All changes from a pass are proposed together.
 //!
-//! Invariant: decisions use the cluster's time. When the machine's clock is set, the time windows start again with the
-//! data there is. The results of a pass apply only to services that have not changed since, so a pass that commits late
-//! has no effect.
-//! Deliberately not here: the decision and its memory (`skein_master_autoscaler`), external metrics (`sources`).
+//! Invariant: decisions use cluster time. When the system clock jumps, the time windows restart with the available
+//! data. The results of a pass apply only to services that have not changed since, so a pass that commits late has no
+//! effect.
+//!
+//! See `skein_master_autoscaler` for the decisions and `sources` for external metrics.
 
 use std::{
     collections::BTreeMap,
@@ -57,7 +58,8 @@ impl LeaderAutoscaling {
         self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores the report of one heartbeat. Requests that wait for a service without replicas trigger a pass at once.
+    /// Stores the report of one heartbeat. Requests that are waiting for a service without replicas trigger an
+    /// immediate pass.
     pub fn heard(&self, node: NodeId, report: &Arc<LoadReport>, state: &ClusterState) {
         let sleeps = |service| state.service(service).is_some_and(|one| one.spec.replicas() == Some(0));
         let wakes = report

@@ -1,7 +1,9 @@
-//! Makes backups by schedule while this master leads, and tests regularly whether the newest one can be restored.
+//! Takes scheduled backups while this master is the leader, and periodically verifies that the latest one can be
+//! restored.
 //!
-//! Invariant: the schedule follows from the last backup that is stored, so a new leader makes up for one that was missed.
-//! Deliberately not here: what a backup is, and which ones are deleted (`backup.rs`).
+//! Invariant: the schedule is derived from the latest stored backup, so a new leader catches up on a missed one.
+//!
+//! See `backup.rs` for how backups are written and deleted.
 
 use std::{error::Error, time::Duration};
 

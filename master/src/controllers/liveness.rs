@@ -1,8 +1,9 @@
-//! The failure detector's loop: asks the core which silent nodes are late or down, and proposes the result.
+//! The failure detector loop: determines which unresponsive nodes are late or down, and proposes the result.
 //!
-//! Invariant: silence is measured with a monotonic clock that starts with the leader's term, so what a former leader
-//! heard does not count.
-//! Deliberately not here: the rules for late, down and held nodes (`skein_master_planner::liveness`).
+//! Invariant: the time since a heartbeat is measured with a monotonic clock that starts with the leader's term, so
+//! heartbeats that a previous leader received do not count.
+//!
+//! See `skein_master_planner::liveness` for the rules for late, down and held nodes.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 /// Time between two checks, and so the longest delay until a silent node is declared down.
 const JUDGE_EVERY: Duration = Duration::from_millis(500);
 
-/// When each node was last heard from, collected until the next check. There is one entry for each node.
+/// The time of each node's last message, collected until the next check. There is one entry per node.
 #[derive(Debug)]
 pub struct NodeContacts {
     started: Instant,
@@ -56,7 +57,7 @@ impl NodeContacts {
         self.silent_engines.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
     }
 
-    /// Records a message from a node that can run nothing, because its container engine does not answer.
+    /// Records a message from a node that cannot run anything because its container engine is unresponsive.
     pub fn mark_engine_silent(&self, node: NodeId) {
         self.silent_engines.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
     }

@@ -1,8 +1,8 @@
-//! Collects the reports of all sessions and proposes them, one command at a time.
+//! Collects the reports from all sessions and proposes them, one command at a time.
 //!
-//! Invariant: accepted reports are proposed until they are committed or leadership ends. When it ends, every session
-//! has ended too, and agents report everything again in their next Hello. Proposing a report twice is harmless, because
-//! progress only grows. Reports that arrive while a command commits form the next command.
+//! Invariant: accepted reports are retried until they are committed or leadership is lost. In the latter case all
+//! sessions are also closed, and agents report everything again in their next Hello. Proposing a report twice is
+//! harmless, because progress is monotonic. Reports that arrive while a command is committing form the next command.
 
 use std::{error::Error, time::Duration};
 
@@ -29,7 +29,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 pub struct Reports(mpsc::Sender<Vec<Report>>);
 
 impl Reports {
-    /// Waits for room in the queue. Returns `false` when the observer has ended.
+    /// Waits for capacity in the queue. Returns `false` if the observer has stopped.
     pub async fn send(&self, reports: Vec<Report>) -> bool {
         reports.is_empty() || self.0.send(reports).await.is_ok()
     }

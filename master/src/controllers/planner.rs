@@ -1,9 +1,10 @@
-//! The planner's loop: compares the desired state with the observed state and proposes one plan at a time.
+//! The planner loop: reconciles the desired state with the observed state, and proposes one plan at a time.
 //!
-//! Invariant: the loop is level-triggered. Changes only narrow what it looks at, and a slower full pass finds what was
-//! missed. Each plan is made from a state that contains the previous one.
-//! Deliberately not here: the decisions (`orchestrator`), and debouncing: changes that arrive while a plan commits form
-//! the next batch.
+//! Invariant: the loop is level-triggered. Changes only narrow the scope of a pass, and a less frequent full pass
+//! catches anything that was missed. Each plan is computed from a state that includes the previous plan. There is no
+//! debouncing: changes that arrive while a plan is committing form the next batch.
+//!
+//! See `orchestrator` for the decisions.
 
 use std::{collections::BTreeMap, error::Error, mem, sync::Arc, time::Duration};
 

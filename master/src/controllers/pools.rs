@@ -1,10 +1,11 @@
-//! The loop that sizes node pools: lists the machines of each provider, proposes the core's steps, and then calls the
+//! The loop that scales node pools: lists each provider's machines, proposes the planner's steps, and then calls the
 //! provider.
 //!
-//! Invariant: a provider is called only for steps that are in the log, and only on the basis of a list that is newer
-//! than the last step. A provider that hangs delays only its own pool. A failure is a step (and so an event), and is
-//! retried with a growing backoff.
-//! Deliberately not here: the decisions (`skein_master_planner::node_pools`).
+//! Invariant: a provider is called only for steps that are in the log, and only based on a list that is newer than the
+//! last step. A provider that hangs delays only its own pool. A failure is recorded as a step (and therefore an event)
+//! and is retried with increasing backoff.
+//!
+//! See `skein_master_planner::node_pools` for the decisions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,13 +55,13 @@ impl LeaderPools {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The newest list of each provider.
+    /// The latest listing from each provider.
     #[must_use]
     pub fn listings(&self) -> Listings {
         self.lock().0.clone()
     }
 
-    /// Says what a pool waits for.
+    /// Describes what a pool is waiting for.
     #[must_use]
     pub fn note(&self, pool: PoolId) -> String {
         self.lock().1.get(&pool).cloned().unwrap_or_default()
@@ -142,7 +143,7 @@ impl Pools {
         }
     }
 
-    /// Runs until `stop`, then gives up calls in flight. Programs continue to their end.
+    /// Runs until `stop`, then abandons calls in flight. Provider executables run to completion.
     pub async fn run(mut self, stop: CancellationToken) {
         let calls = stop.clone();
         tokio::select! {

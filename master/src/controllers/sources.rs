@@ -1,10 +1,11 @@
-//! External metrics: queries the sources that autoscaling policies name (Prometheus, JSON over HTTP, gRPC), and passes
-//! the values to the autoscaler.
+//! External metrics: queries the sources configured in autoscaling policies (Prometheus, JSON over HTTP, gRPC), and
+//! passes the values to the autoscaler.
 //!
-//! Invariant: only a single number that is not negative counts as a value; anything else, or a late answer, counts as
-//! missing. A source that does not answer delays neither other sources nor decisions. A source that starts or stops
-//! failing is logged once.
-//! Deliberately not here: what a missing value means (`skein_master_autoscaler`).
+//! Invariant: only a single non-negative number counts as a value; anything else, including a late response, counts as
+//! missing. An unresponsive source delays neither other sources nor decisions. A source is logged once when it starts
+//! failing and once when it recovers.
+//!
+//! See `skein_master_autoscaler` for how missing values are handled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,9 @@
-//! Compares the states of the masters regularly, and repairs a master whose state differs.
+//! Periodically compares the masters' states, and repairs a master whose state has diverged.
 //!
-//! Invariant: the state of a master is replaced at most once in [`REPLACE_EVERY`]. If it differs again before that, the
-//! alert `MasterStateDiffers` fires. Nothing is written to the log while the states are equal and nothing changes.
-//! Deliberately not here: which state is right, and how it is replaced (`master/consensus`).
+//! Invariant: a master's state is replaced at most once per [`REPLACE_EVERY`]. If it diverges again sooner, the
+//! `MasterStateDiffers` alert fires. Nothing is written to the log while the states are equal and nothing changes.
+//!
+//! See `master/consensus` for how the correct state is determined and installed.
 
 use std::{collections::BTreeMap, error::Error, time::Duration};
 

@@ -1,8 +1,10 @@
-//! Raises the feature level of the cluster when all masters support a higher one.
+//! Raises the cluster's feature level once all masters support a higher one.
 //!
-//! Invariant: the level rises only if every member has just said that it supports the new one, and all of them have done
-//! so for a while. Until then a master can go back to the version before. A new leader measures this time anew.
-//! Deliberately not here: what happens to commands above the level (`master/consensus`).
+//! Invariant: the level is raised only if every member has just confirmed that it supports the new level, and all of
+//! them have supported it for a waiting period. Until then a master can be downgraded to the previous version. A new
+//! leader restarts the waiting period.
+//!
+//! See `master/consensus` for how commands above the level are handled.
 
 use std::{error::Error, time::Duration};
 
@@ -50,7 +52,7 @@ async fn raise(store: &Store, level: Level) {
     }
 }
 
-/// The highest level that all members support. [`Level::FIRST`] if one of them does not answer.
+/// The highest level that all members support. [`Level::FIRST`] if one of them is unreachable.
 #[must_use]
 pub fn common_level(members: &[MemberVersion]) -> Level {
     let levels = members.iter().map(|member| member.version.as_ref().map(|version| version.level));

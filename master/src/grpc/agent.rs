@@ -1,4 +1,4 @@
-//! AgentService: hands streams of agents to the leader's sessions and waiting calls.
+//! AgentService: hands agent streams to the leader's sessions and to waiting calls.
 
 use std::time::Duration;
 

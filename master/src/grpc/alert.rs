@@ -1,4 +1,4 @@
-//! AlertService: decode, call, encode.
+//! The AlertService handlers.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

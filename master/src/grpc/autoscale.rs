@@ -1,8 +1,9 @@
-//! AutoscaleService: computes what would be decided, and shows where services stand (`scaling`). The computation
-//! depends only on the request, so any master answers, and it changes nothing.
+//! AutoscaleService: simulates decisions, and shows the scaling status of services (`scaling`). A simulation depends
+//! only on the request and has no side effects, so any master can serve it.
 //!
-//! Invariant: the decision is the core's own (`skein_master_autoscaler`). An invalid number is a violation. Omitted
-//! fields assume a healthy service: samples are fresh, and instances without a description are ready.
+//! Invariant: the real autoscaler makes the decision (`skein_master_autoscaler`). An invalid number is reported as a
+//! violation. Omitted fields default to a healthy service: samples are fresh, and instances without a description are
+//! ready.
 
 use std::time::Duration;
 

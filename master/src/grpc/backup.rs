@@ -1,4 +1,5 @@
-//! BackupService: sends the state as a backup file, lists the scheduled ones, and gives out the keys of single files.
+//! BackupService: streams the state as a backup file, lists scheduled backups, and returns the keys of individual
+//! files.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! BalanceService: combines what balancers measured with the replicated state. It is answered from the leader's memory,
-//! so a follower asks the leader.
+//! BalanceService: combines balancer measurements with the replicated state. The measurements are in the leader's
+//! memory, so followers forward these calls.
 
 use std::{collections::BTreeMap, time::Duration};
 

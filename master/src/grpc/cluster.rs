@@ -1,4 +1,4 @@
-//! ClusterService: decode, call, encode.
+//! The ClusterService handlers.
 
 use std::sync::Arc;
 

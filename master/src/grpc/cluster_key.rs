@@ -1,9 +1,10 @@
-//! ClusterKeyService: replaces the cluster key, and locks it on the disks of the masters.
+//! ClusterKeyService: rotates the cluster key, and locks it on the masters' disks.
 //!
-//! Invariant: every master has the new key on its disk before the state names it, so no master can be left with the former
-//! one. A master that does not answer ends the replacement before anything has changed. Until a secret is encrypted again, the new
-//! key decrypts it as the former one did.
-//! Deliberately not here: how a master changes over to the new key (`security.rs`).
+//! Invariant: every master has the new key on disk before the state refers to it, so no master can be left with only
+//! the old key. If a master is unreachable, the rotation is aborted before anything has changed. Until a secret is
+//! re-encrypted, the new key can decrypt it just as the old key did.
+//!
+//! See `security.rs` for how a master switches to the new key.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -37,7 +38,7 @@ const SECRETS_AT_ONCE: usize = 8 << 20;
 const STORED_WITHIN: Duration = Duration::from_secs(5);
 
 impl Api {
-    /// Proposes a change with encrypted content. It is made again if the cluster key was replaced meanwhile.
+    /// Proposes a change with encrypted content. The change is rebuilt if the cluster key is rotated in the meantime.
     pub(super) async fn change_encrypted(
         &self,
         command: impl Fn(&AccessState, &ClusterKey) -> Result<AccessCommand, CallError>,

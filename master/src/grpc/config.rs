@@ -1,4 +1,4 @@
-//! ConfigService: decode, call, encode.
+//! The ConfigService handlers.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Decides which etags a write may carry: every one since a user last changed the object.
+//! Decides which etags a write may carry: any etag issued since a user last changed the object.
 //!
-//! Rollouts, the autoscaler and agents change objects, too, and callers need not know of these changes. The state
-//! machine compares revisions exactly, as masters of earlier versions do. The revision is therefore updated before the
-//! command is proposed. If a user changes the object in between, the state machine refuses the command.
+//! Rollouts, the autoscaler and agents also change objects, and callers do not need to know about those changes. The
+//! state machine compares revisions exactly, as masters of earlier versions do, so the revision is updated before the
+//! command is proposed. If a user changes the object in between, the state machine rejects the command.
 
 use skein_common::Revision;
 use skein_master_state::{ClusterState, CommandKind};
@@ -41,7 +41,7 @@ fn of<'a>(state: &ClusterState, kind: &'a mut CommandKind) -> Option<Etag<'a>> {
     Some(Etag { expected: expected.as_mut()?, modified, by_user })
 }
 
-/// Replaces an etag that is still valid by the object's present one. Returns whether it did.
+/// Replaces an etag that is still valid with the object's current etag. Returns whether it did so.
 pub fn renew(state: &ClusterState, kind: &mut CommandKind) -> bool {
     let Some(etag) = of(state, kind) else { return false };
     // An earlier version did not record which revision a user changed last.

@@ -1,4 +1,4 @@
-//! EventService: decode, call, encode.
+//! The EventService handlers.
 
 use std::iter;
 

@@ -1,10 +1,11 @@
-//! Runs commands in running containers, and connects to their ports and files: the leader asks the instance's agent for a stream and connects it to the
-//! caller's stream.
+//! Runs commands in running containers, and gives access to their ports and files. The leader requests a stream from
+//! the instance's agent and connects it to the caller's stream.
 //!
-//! Invariant: only a few messages are buffered in each direction. A caller that does not read delays only its own
-//! command. When either side gives up the call, the agent's stream ends, and with it the command. Every wait before the
-//! command runs has a timeout.
-//! Deliberately not here: running the command (`agent/src/exec.rs`), terminals (`skein exec`).
+//! Invariant: only a few messages are buffered in each direction. A caller that stops reading delays only its own
+//! command. When either side cancels the call, the agent's stream closes, which terminates the command. Every wait
+//! before the command starts has a timeout.
+//!
+//! See `agent/src/exec.rs` for how the command runs, and `skein exec` for terminal handling.
 
 use std::{
     convert::Infallible,

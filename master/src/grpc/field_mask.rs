@@ -1,9 +1,9 @@
-//! Partial updates (AIP-134): the fields that an update mask names replace those of the present object.
+//! Partial updates (AIP-134): the fields listed in an update mask replace the same fields of the current object.
 //!
-//! A client reads an object, changes it and writes it back. If its protos are older than the master's, it drops the
-//! fields that it does not know. With a mask it writes only the fields that it wants to change.
+//! A client that reads an object, modifies it and writes it back drops unknown fields if its protos are older than the
+//! master's. With a mask, it writes only the fields that it intends to change.
 //!
-//! Invariant: the result is validated like a whole object; nothing here depends on the meaning of the fields.
+//! Invariant: the result is validated like a complete object. Nothing here depends on the meaning of the fields.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
@@ -62,7 +62,7 @@ impl Partial {
         message.transcode_to().unwrap_or_default()
     }
 
-    /// Lists the changes in a fixed order, so that a repeated request can be recognised.
+    /// Lists the changes in a fixed order, so that a retried request can be recognized.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         let mut lines: Vec<String> = self.paths.iter().cloned().collect();

@@ -1,8 +1,8 @@
-//! Forwards calls that only the leader can answer.
+//! Forwards calls that only the leader can serve.
 //!
-//! Invariant: a call is forwarded at most once. A forwarded call carries a mark, and a master that receives a marked
-//! call but is not the leader answers NO_LEADER. If the leader is lost during a call, the next leader is asked, as for
-//! other reads. The caller sees at most NO_LEADER.
+//! Invariant: a call is forwarded at most once. A forwarded call is marked, and a master that receives a marked call
+//! but is not the leader returns NO_LEADER. If the leader is lost during a call, the call is retried on the next
+//! leader, like other reads. At worst, the caller sees NO_LEADER.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -42,11 +42,11 @@ const TRY_AGAIN: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// Which master answers a call.
+/// Which master serves a call.
 #[derive(Debug)]
 pub enum Answerer<T> {
     Here(Shared<LeaderServices>),
-    /// The leader is another master: its answer, or a connection to it.
+    /// The leader is another master: its response, or a connection to it.
     There(T),
 }
 
@@ -81,8 +81,8 @@ impl Forwarder {
         Self { store, leader, security, channel: Arc::default() }
     }
 
-    /// Forwards the call to the leader, unless this master is the leader. `call` is repeated when the leader is lost,
-    /// so it must be idempotent.
+    /// Forwards the call to the leader, unless this master is the leader. `call` is retried when the leader is lost, so
+    /// it must be idempotent.
     pub async fn ask<T, R, F>(
         &self,
         request: &Request<T>,
@@ -149,8 +149,7 @@ impl Forwarder {
         }
     }
 
-    /// Finds the master that answers this call, and opens a separate connection to it. For calls that cannot be
-    /// repeated.
+    /// Finds the master that serves this call, and opens a separate connection to it. For calls that cannot be retried.
     pub async fn answerer_apart<T>(&self, request: &Request<T>) -> Result<Answerer<Channel>, CallError> {
         match self.find(request.metadata(), Instant::now() + LEADER_WITHIN).await? {
             Answerer::Here(services) => Ok(Answerer::Here(services)),
@@ -228,7 +227,7 @@ pub fn caller(headers: &HeaderMap) -> Option<Caller> {
     serde_json::from_slice(headers.get(CALLER)?.as_bytes()).ok()
 }
 
-/// Marks a call as forwarded for the present caller.
+/// Marks a call as forwarded on behalf of the current caller.
 pub fn hand_on<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);
     request.metadata_mut().insert(MARK, MetadataValue::from_static("1"));
@@ -249,7 +248,7 @@ fn is_lost(status: &Status) -> bool {
     }
 }
 
-/// Converts the error that ended a forwarded stream for the caller.
+/// Converts the error that terminated a forwarded stream into the error for the caller.
 #[must_use]
 pub fn end_of_answer(status: Status) -> Status {
     if is_lost(&status) { CallError::NoLeader.into() } else { status }

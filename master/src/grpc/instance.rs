@@ -1,4 +1,4 @@
-//! InstanceService: decode, call, encode.
+//! The InstanceService handlers.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,7 +1,7 @@
-//! JoinService: machines become nodes or masters.
+//! JoinService: joins machines to the cluster as nodes or masters.
 //!
-//! Invariant: a node's key is the one that the connection proved, never one that a request names, except for the next key of
-//! a node that calls with its present one.
+//! Invariant: a node's key is the one that authenticated the connection, never one supplied in a request. The exception
+//! is key rotation, where a node authenticates with its current key and supplies the next one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,8 @@ const MAX_NODE_NAME: usize = 253;
 const NEWS_WITHIN: Duration = Duration::from_millis(500);
 
 impl Api {
-    /// Whether this holds now, or with the newest state: a token may have been created a moment ago on another master.
+    /// Whether the condition holds in the local state, or else after a linearizable read. A token may have just been
+    /// created on another master.
     pub(super) async fn sees(&self, holds: impl Fn(&ClusterState) -> bool) -> bool {
         if holds(&self.store.snapshot()) {
             return true;

@@ -1,10 +1,10 @@
-//! Streams the output of instances: the leader asks the agents for streams and merges them for the caller, ordered by
-//! time.
+//! Streams instance logs. The leader requests streams from the agents and merges them for the caller in timestamp
+//! order.
 //!
-//! Invariant: nothing is stored. A caller that does not read delays only the agents that send to it, and a stream
-//! without a waiting caller is refused. An instance whose output cannot be read produces one message with `error`; the
-//! other streams continue. A caller that follows a service also receives the output of its later instances, from their
-//! start.
+//! Invariant: nothing is stored. A caller that stops reading delays only the agents that send to it, and a stream
+//! without a waiting caller is rejected. An instance whose output cannot be read produces one message with `error`, and
+//! the other streams continue. A caller that follows a service also receives the complete output of instances that
+//! start later.
 
 mod choice;
 mod merge;

@@ -1,4 +1,4 @@
-//! MetricsService: evaluates expressions over the leader's recent metrics. A follower asks the leader.
+//! MetricsService: evaluates expressions over the leader's recent metrics. Followers forward these calls.
 
 use std::time::Duration;
 

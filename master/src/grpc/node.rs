@@ -1,4 +1,4 @@
-//! NodeService: decode, call, encode.
+//! The NodeService handlers.
 
 use std::{
     collections::BTreeMap,

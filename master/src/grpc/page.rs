@@ -1,14 +1,14 @@
-//! Pages of lists.
+//! Pagination for list calls.
 //!
-//! A page token holds the key of the last returned object and a checksum of the filter. It is opaque, and valid only
+//! A page token contains the key of the last returned object and a checksum of the filter. It is opaque, and valid only
 //! for the same list with the same filter.
 //!
-//! Each page is read from the state at that moment, because old states are not kept. An object that exists throughout
-//! is returned exactly once, because keys never change and lists are ordered by them. An object that is created or
-//! deleted in between may or may not appear. Each page contains its revision.
+//! Each page is read from the current state, because old states are not kept. An object that exists throughout the
+//! listing is returned exactly once, because keys never change and lists are ordered by key. An object that is created
+//! or deleted during the listing may or may not appear. Each page includes its revision.
 //!
-//! Invariant: a token that this code did not create is refused (INVALID_ARGUMENT). A page also ends when it reaches a
-//! size limit, because gRPC clients refuse messages above 4 MiB by default.
+//! Invariant: a token that this code did not create is rejected with INVALID_ARGUMENT. Pages are also limited in bytes,
+//! because gRPC clients reject messages over 4 MiB by default.
 
 use prost::Message;
 use skein_common::Violations;
@@ -18,7 +18,7 @@ const TOKEN_BYTES: usize = 1 + 8 + 4 + 4;
 /// Default and maximum page size.
 pub const DEFAULT_SIZE: usize = 100;
 pub const MAX_SIZE: usize = 1000;
-/// A page ends when it reaches this size. It contains at least one object.
+/// The size at which a page is cut off. A page contains at least one object.
 pub const PAGE_BYTES: usize = 2 * 1024 * 1024;
 
 /// The paging parameters of a list call.

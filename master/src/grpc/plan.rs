@@ -1,7 +1,8 @@
-//! PlanServices: predicts what a change would do, and checks whether the state has changed since a plan was made.
+//! PlanServices: predicts the effect of a change, and checks whether the state has changed since a plan was made.
 //!
 //! Invariant: nothing is proposed.
-//! Deliberately not here: the prediction (`skein-master-planner`).
+//!
+//! See `skein-master-planner` for the prediction.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! PoolService: decode, call, encode. Only the leader knows what pools wait for, so it is asked.
+//! The PoolService handlers. Only the leader knows what pools are waiting for, so followers query it.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,8 +1,8 @@
-//! Reads for the API: selects the state by consistency, and finds objects by name or id.
+//! API reads: selects the state for the requested consistency level, and looks up objects by name or id.
 //!
-//! Invariant: an object that exists is found by its id or its name; an id takes precedence. Before NOT_FOUND is
-//! returned, a linearizable read confirms it. A master that lags therefore never returns it for an object that another
-//! master has acknowledged.
+//! Invariant: an existing object is found by its id or its name, and an id takes precedence. NOT_FOUND is confirmed by
+//! a linearizable read before it is returned, so a lagging master never returns it for an object that another master
+//! has acknowledged.
 
 use std::sync::Arc;
 

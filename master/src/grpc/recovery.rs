@@ -1,4 +1,4 @@
-//! The calls of BackupService that end a recovery. Only the leader knows what the agents hold.
+//! The BackupService calls that finish a recovery. Only the leader knows which instances the agents have.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,6 +1,7 @@
-//! Shows the state of autoscaling: the leader's last decision about each service, and earlier decisions.
+//! Reports autoscaling status: the leader's latest decision for each service, and earlier decisions.
 //!
-//! Invariant: texts are generated from the recorded decision. What a new leader does not know yet is omitted.
+//! Invariant: explanations are generated from the recorded decision. Anything that a new leader does not know yet is
+//! omitted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -152,7 +153,7 @@ fn proposal(record: &DecisionRecord, proposal: &ProposalRecord) -> v1::MetricPro
     }
 }
 
-/// The decisions, newest first, and the coarse history of the demand.
+/// The decisions, newest first, and the coarse demand history.
 pub fn decisions(state: &ClusterState, service: &Service) -> v1::ListDecisionsResponse {
     let decided = service.autoscale.iter().flat_map(|known| known.decisions.iter().rev());
     v1::ListDecisionsResponse {
@@ -174,7 +175,7 @@ fn demand(state: &ClusterState, service: &Service) -> Vec<v1::DemandSample> {
     (0u32..).zip(history.needs_at(policy.each_milli(aim))).filter_map(sample).collect()
 }
 
-/// Explains the present decision in sentences.
+/// Explains the current decision in prose.
 pub fn explain(
     service: &Service,
     latest: Option<&Latest>,

@@ -1,4 +1,4 @@
-//! ServiceService: decode, call, encode.
+//! The ServiceService handlers.
 
 use std::sync::Arc;
 

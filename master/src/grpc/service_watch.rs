@@ -1,6 +1,6 @@
-//! WatchServices: selects the changes that a watcher receives, including changes of only the status.
+//! WatchServices: selects the changes that a watcher receives, including status-only changes.
 //!
-//! Invariant: nothing is remembered between two batches, so a watch can be resumed on any master.
+//! Invariant: no state is kept between batches, so a watch can be resumed on any master.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -1,7 +1,7 @@
-//! Updates some fields of an object: reads the object, changes the fields and writes it back as a whole.
+//! Updates selected fields of an object with a read-modify-write cycle.
 //!
-//! Invariant: a concurrent change by another caller is not overwritten. The write names the revision that was read; if
-//! the object has changed since, it is read again.
+//! Invariant: a concurrent change by another caller is never overwritten. The write is conditional on the revision that
+//! was read; if the object has changed since, it is read again.
 
 use std::sync::Arc;
 

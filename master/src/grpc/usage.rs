@@ -1,4 +1,4 @@
-//! UsageService: answered from the leader's memory; a follower asks the leader.
+//! UsageService: served from the leader's memory, so followers forward these calls.
 
 use std::{collections::BTreeMap, time::Duration};
 

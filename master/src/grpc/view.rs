@@ -1,7 +1,7 @@
-//! Converts the state to wire types: objects as the API shows them, with fields that are derived from other objects.
+//! Converts the state to wire types: objects as the API presents them, including fields derived from other objects.
 //!
-//! Invariant: a view depends only on the object and one state; nothing is cached. The view of an object that the state
-//! no longer contains (a deletion, reported by a watch) is as complete as possible.
+//! Invariant: a view depends only on the object and one state, and nothing is cached. The view of an object that is no
+//! longer in the state (a deletion reported by a watch) is as complete as possible.
 
 use skein_common::{
     Revision, Violations,
@@ -83,7 +83,7 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
     }
 }
 
-/// The present spec, followed by the earlier ones that are kept, newest first.
+/// The current spec, followed by the retained earlier specs, newest first.
 #[must_use]
 pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGeneration> {
     let mut held: Vec<_> = service.holds().collect();

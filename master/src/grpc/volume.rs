@@ -1,8 +1,9 @@
-//! VolumeService: volumes of all nodes, and backups of them.
+//! VolumeService: the volumes on all nodes, and their backups.
 //!
-//! Invariant: only the leader answers. A backup or a restore goes on when its caller has gone, and a caller that does not
-//! read misses progress, but never a result.
-//! Deliberately not here: what is done with the volumes (`volumes`).
+//! Invariant: only the leader serves these calls. A backup or restore continues if its caller disconnects. A caller
+//! that stops reading misses progress updates, but never a result.
+//!
+//! See `volumes` for the operations themselves.
 
 mod copy;
 

@@ -1,11 +1,10 @@
-//! The implementation of every watch: a snapshot, a synced message, then changes and bookmarks. A watch is resumable
-//! (see `api.proto`).
+//! The implementation shared by all watches: a snapshot, a synced message, then changes and bookmarks. A watch is
+//! resumable (see `api.proto`). Each kind of object has a [`Topic`] that defines what is watched.
 //!
-//! Invariant: a watcher receives every relevant revision once and in order, or an error that says where to resume. It
-//! receives a message at least every 30 seconds, and a master without a leader ends its watches, so silence means a
-//! broken connection. A watch holds one queue and one position in the change feed. A watcher that stops reading is
-//! disconnected, either because the feed has moved on or because its queue stayed full.
-//! Deliberately not here: what is watched ([`Topic`], one for each kind of object).
+//! Invariant: a watcher receives every relevant revision once and in order, or an error that indicates where to resume.
+//! It receives a message at least every 30 seconds, and a master without a leader closes its watches, so silence means
+//! a broken connection. A watch holds one queue and one position in the change feed. A watcher that stops reading is
+//! disconnected, either because it fell behind the feed or because its queue stayed full.
 
 mod message;
 
@@ -80,7 +79,7 @@ struct Watch<T: Topic> {
 }
 
 impl Watches {
-    /// At most `limit` watches run at once. A watcher may keep its queue full for `patience`.
+    /// At most `limit` watches run concurrently. A watcher may keep its queue full for `patience`.
     #[must_use]
     pub fn new(
         store: Store,

@@ -1,9 +1,10 @@
-//! Writes for the API: validates the request, proposes one command and returns the resulting object.
+//! API writes: validates the request, proposes one command and returns the resulting object.
 //!
-//! Invariant: a call is answered only after this master has applied the command, so later reads on this master see it.
-//! A repeated `request_id` returns the object as the first write left it. `validate_only` applies the same command to a
-//! copy of the state, so it predicts the result exactly.
-//! Deliberately not here: which command a call becomes (`service.rs`, `node.rs`).
+//! Invariant: a call returns only after this master has applied the command, so later reads on this master see the
+//! write. A retry with the same `request_id` returns the object that the first write produced. `validate_only` applies
+//! the same command to a copy of the state, so it predicts the result exactly.
+//!
+//! See `service.rs` and `node.rs` for how calls map to commands.
 
 use std::{sync::Arc, time::Duration};
 
@@ -99,8 +100,8 @@ impl Checks {
         parse_etag(text, &mut self.found)
     }
 
-    /// Returns how to do the write. `body` is the caller's request without the values that this master chooses, and
-    /// identifies a repeated `request_id`. Call this last.
+    /// Returns the parameters of the write. `body` is the caller's request without the values that this master chooses,
+    /// and is used to verify a reused `request_id`. Call this last.
     pub fn write(
         mut self,
         request_id: String,
@@ -133,15 +134,15 @@ pub struct Write {
 #[derive(Debug, Clone)]
 pub struct Written {
     pub outcome: Outcome,
-    /// A state that contains the write. After a repeated write, its object is as the first one left it.
+    /// A state that contains the write. After a retry, the object is as the original write left it.
     pub state: Arc<ClusterState>,
-    /// The revision of the command itself; for a repeated request that of the first one.
+    /// The revision of the command itself, or of the original command if the request is a retry.
     pub revision: Revision,
 }
 
 impl Write {
-    /// The same write for a call that needs another command. A repeat takes the same turns, so each turn has its own
-    /// request id. Its separator is a character that people do not type.
+    /// The same write, for a call that needs an additional command. A retry goes through the same turns, so each turn
+    /// has its own request id. The id's separator is a control character that users do not type.
     #[must_use]
     pub fn turn(&self, turn: u32) -> Self {
         let mut next = self.clone();
@@ -166,7 +167,7 @@ impl Write {
         self.first(state).map(|(_, outcome, _)| outcome)
     }
 
-    /// The answer to the first request with this id, while it is remembered.
+    /// The response to the original request with this id, if it is still retained.
     #[must_use]
     pub fn repeated(&self, state: Arc<ClusterState>) -> Option<Written> {
         let (attempt, outcome, revision) = self.first(&state)?;
@@ -190,7 +191,7 @@ impl Write {
         state.request(&request.id).filter(|recorded| recorded.fingerprint == request.fingerprint)
     }
 
-    /// Finds the object of this write. For a repeated write this also works after the object was deleted.
+    /// Finds the object of this write. For a retry, this works even after the object was deleted.
     pub async fn target<Id>(
         &self,
         store: &Store,
@@ -208,7 +209,7 @@ impl Write {
         self.target(store, look, written).await
     }
 
-    /// Proposes the command, or applies it to a copy of the state. Refuses what the caller may not do.
+    /// Proposes the command, or applies it to a copy of the state. Fails if the caller lacks permission.
     pub fn run<'a>(
         &'a self,
         store: &'a Store,

@@ -1,4 +1,4 @@
-//! Tests the client against servers that send exactly the bytes of a test, including wrong ones.
+//! Tests the client against servers that send exactly the bytes that a test specifies, including malformed responses.
 
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -1,6 +1,6 @@
-//! The recent values of all metrics, from which the leader answers queries and evaluates alert rules.
+//! The recent values of all metrics, which the leader uses to serve queries and evaluate alert rules.
 //!
-//! Deliberately not here: how the values are computed, and when (`cluster_metrics`).
+//! See `cluster_metrics` for how and when the values are computed.
 
 use std::{
     sync::{Mutex, MutexGuard, OnceLock, PoisonError},
@@ -91,7 +91,7 @@ impl MetricHistory {
         }
     }
 
-    /// Records the present samples of the cluster.
+    /// Records the cluster's current samples.
     pub fn record(&self, store: &Store, sample: impl FnOnce(Timestamp) -> Vec<Sample>) {
         self.look_at_clock();
         // Use the cluster's time, because alerts compare samples with times in the state.

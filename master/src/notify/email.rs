@@ -1,7 +1,8 @@
-//! Sends e-mail by SMTP (lettre), with STARTTLS by default and the certificate authorities that the machine trusts.
+//! Sends email over SMTP (lettre), using STARTTLS by default and the system's trusted CA certificates.
 //!
-//! Invariant: a password is read from its file at each attempt, never kept, and never sent without TLS. A message has
-//! all the fields that RFC 5322 and large providers require. A retry uses the same `Message-ID` as the first attempt.
+//! Invariant: the password is read from its file on each attempt, is never cached, and is never sent without TLS. A
+//! message has all the headers that RFC 5322 and large providers require. A retry uses the same `Message-ID` as the
+//! first attempt.
 
 use std::{
     io,

@@ -1,9 +1,9 @@
-//! The alert that there is no leader. Every master that knows no leader sends it, because without a leader no rules are
-//! evaluated.
+//! The alert for a cluster without a leader. Every master that sees no leader sends it, because rules are evaluated
+//! only by a leader.
 //!
-//! Invariant: nothing of this is replicated, because without a leader nothing can be. Each master sends its own
-//! notifications, with its name in the labels, while it knows no leader. It reports the end to every receiver that was
-//! notified of the beginning. An Alertmanager is notified repeatedly, because it treats silence as the end of an alert.
+//! Invariant: none of this is replicated, because replication requires a leader. While a master sees no leader, it
+//! sends its own notifications with its name in the labels. It sends the resolution to every receiver that was notified
+//! of the alert. Alertmanager is notified repeatedly, because it resolves alerts that are not refreshed.
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Programs as receivers: the webhook's payload is their input, and exit code 0 means that they accepted it.
+//! Executables as receivers. They read the webhook payload from stdin and exit with code 0 to accept it.
 //!
-//! Invariant: only programs in the folder that an operator configured are run, without a shell. A program that exceeds
-//! its time limit is killed, with its whole process group. Its output is discarded, except for the first line of its
-//! error output.
+//! Invariant: only executables in the operator-configured directory are run, and without a shell. A process that
+//! exceeds its timeout is killed along with its process group. Its output is discarded, except for the first line of
+//! stderr.
 
 use std::{
     io::{Read as _, Write as _},

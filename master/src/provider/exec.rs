@@ -1,9 +1,9 @@
-//! Programs that create and delete nodes: one JSON document as input, one as output (docs/pools.md).
+//! A provider that runs an executable to create and delete nodes. The executable reads one JSON document and writes one
+//! (docs/pools.md).
 //!
-//! Invariant: only programs in the folder that an operator configured are run, without a shell. Their output is
-//! limited. A program that exceeds its time limit is killed, with its whole process group. A program is supervised to
-//! its end even if its caller has gone.
-//! Deliberately not here: processes that a program leaves running after its end.
+//! Invariant: only executables in the operator-configured directory are run, and without a shell. Their output size is
+//! limited. A process that exceeds its timeout is killed along with its process group. A process is supervised until it
+//! exits, even if the call is canceled. Processes that it leaves running after it exits are not supervised.
 
 use std::{
     fs::{File, OpenOptions},

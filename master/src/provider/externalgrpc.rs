@@ -1,14 +1,13 @@
-//! Client for the external gRPC protocol of the Kubernetes Cluster Autoscaler, so that its cloud providers can serve a
+//! A client for the Kubernetes Cluster Autoscaler's external gRPC protocol, so that its cloud providers can back a
 //! pool.
 //!
-//! The protocol works with numbers: a group has a target size, and machines are added or removed to reach it. A call
-//! here therefore reads the target first and requests the difference to the recorded size, so a repeated call requests
-//! nothing.
+//! The protocol is based on counts: a group has a target size, and machines are added or removed to reach it. A call
+//! here therefore reads the target first and requests only the difference from the recorded size, which makes it
+//! idempotent. TLS is not supported yet, and prices are not queried.
 //!
-//! Invariant: a missing or zero duration means *our* default. A node's template is read from whichever of the two
-//! fields a server fills. Methods that a server does not support are skipped: many public servers are written in Go and
-//! answer UNKNOWN instead of UNIMPLEMENTED.
-//! Deliberately not here: TLS, which masters do not support yet; prices.
+//! Invariant: a missing or zero duration means *Skein's* default. A node template is read from whichever of the two
+//! fields the server sets. Methods that a server does not support are skipped; many public servers are written in Go
+//! and return UNKNOWN instead of UNIMPLEMENTED.
 
 mod quantity;
 

@@ -1,6 +1,6 @@
-//! Nodes that people add and remove by hand.
+//! The provider for nodes that operators add and remove manually.
 //!
-//! Invariant: this provider creates and deletes nothing; the planner never asks it to.
+//! Invariant: this provider never creates or deletes machines, and the planner never requests that it do so.
 
 use skein_master_planner::node_pools::{Call, Failures, Listing};
 

@@ -1,10 +1,11 @@
-//! The files with the cluster keys of a master, in its data folder.
+//! The cluster key files in a master's data directory.
 //!
-//! `cluster.key` has the present key, and `cluster.key.next-ID` one that may replace it.
+//! `cluster.key` contains the current key, and `cluster.key.next-ID` contains a candidate to replace it.
 //!
-//! Invariant: a key is on the disk before others rely on this master having it. Files are replaced as a whole. While the
-//! cluster is locked, none of them has a key in plain text.
-//! Deliberately not here: which keys there are (`key_ring.rs`).
+//! Invariant: a key is on disk before other masters rely on this master having it. Files are replaced atomically. While
+//! the cluster is locked, no file contains a plaintext key.
+//!
+//! See `key_ring.rs` for the keys that a master holds.
 
 use std::{
     fs, io,
@@ -20,7 +21,7 @@ use skein_shell::durable_file;
 
 use super::key_ring::KeyRing;
 
-/// In the data folder.
+/// Relative to the data directory.
 pub const KEY_FILE: &str = "cluster.key";
 const NEXT: &str = "cluster.key.next-";
 
@@ -33,7 +34,7 @@ pub struct KeyFiles {
 }
 
 impl KeyFiles {
-    /// Reads the keys that may replace the present one.
+    /// Reads the candidates for the next key.
     ///
     /// # Errors
     /// A file cannot be read.
@@ -69,7 +70,7 @@ impl KeyFiles {
         Ok(())
     }
 
-    /// Tells the operator if the file has a key that was replaced.
+    /// Warns the operator if the file contains a key that has been replaced.
     pub fn warn_if_outdated(&self, present: &ClusterKey) {
         if let Some(given) = self.given.as_ref().filter(|_| self.given_is_outdated(present)) {
             tracing::warn!(

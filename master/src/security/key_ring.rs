@@ -1,8 +1,9 @@
-//! The cluster keys that a master holds: the present one, and those that may replace it.
+//! The cluster keys that a master holds: the current key and the candidates to replace it.
 //!
-//! Invariant: a key that may replace the present one is accepted on connections between masters from the moment that it is
-//! held, because another master may use it already. A key that was replaced is not accepted any more.
-//! Deliberately not here: files (`key_files.rs`), when a key is replaced (`security.rs`).
+//! Invariant: a candidate key is accepted on connections between masters as soon as this master holds it, because
+//! another master may already be using it. A key that has been replaced is no longer accepted.
+//!
+//! See `key_files.rs` for storage and `security.rs` for when a key is replaced.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ pub struct HeldKey {
 #[derive(Debug, Clone)]
 pub struct KeyRing {
     pub present: HeldKey,
-    /// Several, if masters began to replace the key at the same time. The state decides which one it is.
+    /// There are several if masters started key rotations concurrently. The state determines which one wins.
     pub next: Vec<HeldKey>,
 }
 
@@ -39,15 +40,15 @@ impl HeldKey {
 
 impl KeyRing {
     /// # Errors
-    /// The TLS library refuses the key.
+    /// The TLS library rejects the key.
     pub fn new(present: ClusterKey) -> Result<Self, rustls::Error> {
         Ok(Self { present: HeldKey::new(present)?, next: Vec::new() })
     }
 
-    /// Adds a key that may replace the present one.
+    /// Adds a candidate for the next key.
     ///
     /// # Errors
-    /// The TLS library refuses the key.
+    /// The TLS library rejects the key.
     pub fn with_next(mut self, key: ClusterKey) -> Result<Self, rustls::Error> {
         if self.with_pin(key.pin()).is_none() {
             self.next.push(HeldKey::new(key)?);
@@ -55,7 +56,7 @@ impl KeyRing {
         Ok(self)
     }
 
-    /// Makes the key with this pin the present one; `None` if it is not held.
+    /// Makes the key with this pin the current key; `None` if it is not held.
     #[must_use]
     pub fn replaced_by(&self, pin: Digest) -> Option<Self> {
         let present = self.next.iter().find(|held| held.key.pin() == pin)?.clone();
@@ -76,7 +77,7 @@ impl KeyRing {
         self.accepted().map(|held| held.masters.client.clone()).collect()
     }
 
-    /// The key for a master that asks for this name. Earlier versions ask for another one.
+    /// The key for a master that requests this server name. Earlier versions request a different name.
     #[must_use]
     pub fn for_name(&self, name: Option<&str>) -> &HeldKey {
         let named = self.next.iter().find(|held| name == Some(masters_name(held.key.pin()).as_str()));

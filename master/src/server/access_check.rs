@@ -1,9 +1,11 @@
-//! Decides for each call who makes it and whether it may be made, before any handler sees it.
+//! Authenticates and authorizes each call before any handler sees it.
 //!
-//! Invariant: every call of the API passes here. The identity comes from the connection (a node's key, another master, this
-//! master's own socket) or from a token. An identity that a client merely claims is ignored; only other masters may say for
-//! whom they forward a call. When a token is revoked or a node removed, its open streams end.
-//! Deliberately not here: which objects a command may change (`skein_master_state::authorization`).
+//! Invariant: every API call passes through here. The identity comes from the connection (a node key, another master,
+//! or this master's local socket) or from a token. An identity that a client merely claims is ignored; only other
+//! masters may forward a call on behalf of someone else. When a token is revoked or a node is removed, its open streams
+//! are closed.
+//!
+//! See `skein_master_state::authorization` for which objects a command may change.
 
 use std::{
     path::PathBuf,
@@ -88,7 +90,7 @@ pub async fn follow(store: Store, access: watch::Sender<Arc<AccessState>>, stop:
     }
 }
 
-/// Uses the cluster key that the state names, and locks its files as the state says.
+/// Switches to the cluster key that the state specifies, and locks the key files to match the state.
 pub async fn follow_key(
     security: Security,
     mut access: watch::Receiver<Arc<AccessState>>,
@@ -113,7 +115,7 @@ pub async fn follow_key(
     }
 }
 
-/// Waits until the cluster requires TLS, and then refuses plain text, also after a restart.
+/// Waits until the cluster requires TLS, and then rejects plaintext connections, even after a restart.
 pub async fn end_plain_text(
     security: Security,
     mut access: watch::Receiver<Arc<AccessState>>,

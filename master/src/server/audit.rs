@@ -1,8 +1,9 @@
-//! The audit log: a line of JSON for each call that changes something or was refused.
+//! The audit log: one line of JSON for each call that changes something or is denied.
 //!
-//! Invariant: a line tells time, caller, address, call, object and result, and never the content of a request. A full disk
-//! or a slow one does not delay calls: lines are then lost, which the master's log tells.
-//! Deliberately not here: events of the cluster, which name the user of each change, too (`skein events`).
+//! Invariant: a line contains the time, caller, address, call, object and result, but never the request body. A full or
+//! slow disk does not delay calls; lines are dropped instead, and the master logs the loss.
+//!
+//! Cluster events (`skein events`) are separate, and also record the user behind each change.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -100,7 +101,7 @@ struct Line {
 }
 
 impl Audit {
-    /// Writes to two files in this folder, which are created when they are missing.
+    /// Writes to two files in this directory, which are created if they do not exist.
     ///
     /// # Errors
     /// A file cannot be opened.
@@ -109,7 +110,7 @@ impl Audit {
         Ok(Self(Some(Arc::new(Files { known, strangers }))))
     }
 
-    /// A call that a handler answered. Calls that only read are left out.
+    /// Logs a call that reached a handler. Read-only calls are skipped.
     pub fn answered(&self, method: Method, peer: Option<&Peer>, call: &Call, headers: &HeaderMap) {
         let Some(files) = &self.0 else { return };
         // An error without an answer is sent in the headers.
@@ -128,7 +129,7 @@ impl Audit {
         }
     }
 
-    /// A call that was refused before any handler saw it.
+    /// Logs a call that was denied before it reached a handler.
     pub fn refused(&self, method: Option<Method>, peer: Option<&Peer>, error: &AccessError) {
         let Some(files) = &self.0 else { return };
         let caller = error.caller();

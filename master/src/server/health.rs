@@ -1,8 +1,8 @@
 //! The standard gRPC health service.
 //!
-//! Invariant: the overall status (`""`) is SERVING as long as the process answers, because liveness probes restart a
-//! process that is not. Each service of the API is NOT_SERVING while no leader has been known for longer than a call
-//! waits for one.
+//! Invariant: the overall status (`""`) is SERVING as long as the process responds, because liveness probes would
+//! otherwise restart it. Each API service is NOT_SERVING once the leader has been unknown for longer than a call would
+//! wait for one.
 
 use std::time::Duration;
 

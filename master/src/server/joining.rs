@@ -1,8 +1,8 @@
-//! Where a master gets the cluster key from, and how it becomes a member of a running cluster.
+//! How a master obtains the cluster key and joins a running cluster.
 //!
-//! Invariant: a key that exists is never replaced. A new key is made only for a master without data.
-//! Deliberately not here: what the key protects (`security.rs`), the change of the membership itself
-//! (`master/consensus`).
+//! Invariant: an existing key is never replaced. A new key is generated only for a master without data.
+//!
+//! See `security.rs` for how the key is used and `master/consensus` for the membership change.
 
 use std::{
     fs,
@@ -35,7 +35,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a new master looks for the others.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// Where the cluster key comes from, besides the data folder.
+/// Sources of the cluster key other than the data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeySource {
     /// A file that the operator provides.
@@ -135,7 +135,7 @@ fn own_text(config: &MasterConfig) -> Option<String> {
     fs::read_to_string(config.data_dir.join(KEY_FILE)).ok()
 }
 
-/// Keys that may replace the present one.
+/// Candidates for the next key.
 pub(super) fn next_keys(config: &MasterConfig) -> Result<Vec<ClusterKey>, StartError> {
     let files = KeyFiles { data_dir: config.data_dir.clone(), given: None };
     Ok(files.next(config.cluster_key.unlock.as_ref())?)
@@ -193,7 +193,7 @@ fn endpoint(address: &str) -> Option<Endpoint> {
     Some(endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE))
 }
 
-/// Asks the other masters to add this one, until they have done so.
+/// Requests that the other masters add this one, and retries until they have.
 pub(super) async fn take_part(me: MemberNode, others: Vec<String>, trust: Trust) {
     let mut said = String::new();
     loop {
@@ -237,12 +237,12 @@ pub(super) fn require_tls(data_dir: &Path) -> Result<(), StartError> {
     written.map_err(|source| StartError::File { path, source })
 }
 
-/// Whether a master has run with this folder.
+/// Whether a master has run with this directory.
 pub(super) fn has_data(data_dir: &Path) -> bool {
     data_dir.join(LOG_FOLDER).exists()
 }
 
-/// Writes a new cluster key to a file, for masters that are set up by hand or by a program.
+/// Writes a new cluster key to a file, for masters that are set up manually or by automation.
 ///
 /// # Errors
 /// The file exists, or cannot be written.

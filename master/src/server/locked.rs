@@ -1,8 +1,9 @@
-//! A locked master that starts: waits on its own socket for the unlock key.
+//! Startup of a locked master, which waits on its local socket for the unlock key.
 //!
-//! Invariant: the unlock key is taken only from this machine's root or from its settings. Other masters cannot tell this one
-//! from a thief who has its disk, so they never give it their key.
-//! Deliberately not here: the files that are locked (`security/key_files.rs`).
+//! Invariant: the unlock key is accepted only from root on this machine or from the master's settings. Other masters
+//! cannot distinguish this master from an attacker who has stolen its disk, so they never send it their key.
+//!
+//! See `security/key_files.rs` for the locked files.
 
 use std::fs;
 
@@ -32,7 +33,7 @@ use crate::{
 
 const UNLOCK: &str = "/skein.v1.ClusterKeyService/UnlockMaster";
 
-/// Returns the unlock key as soon as somebody has sent it.
+/// Returns the unlock key as soon as it is received.
 pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<TokenText, StartError> {
     let path = config.data_dir.join(KEY_FILE);
     let Some(socket) = &config.socket else { return Err(ClusterKeyError::Locked { path }.into()) };

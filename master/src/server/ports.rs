@@ -1,7 +1,8 @@
-//! Serves the API and the cluster port of a master, and its own socket.
+//! Serves a master's API port, cluster port and local socket.
 //!
-//! Invariant: every call of the API passes the access check, on whichever of the three it arrives.
-//! Deliberately not here: which services there are (`server.rs`), handshakes (`listener.rs`).
+//! Invariant: every API call goes through the access check, regardless of which of the three it arrives on.
+//!
+//! See `server.rs` for the list of services and `listener.rs` for handshakes.
 
 use std::{
     convert::Infallible, fs, io, os::unix::fs::PermissionsExt as _, path::Path, pin::pin, sync::Arc,
@@ -49,7 +50,7 @@ const CONNECTION_WINDOW: u32 = 1024 * 1024;
 /// Maximum size of a request's headers. A request with more is answered with status 431, but only if its headers arrive
 /// in about as many frames as this size takes. Beyond that HTTP/2 closes the connection, and with it every other call.
 const HEADER_BYTES: u32 = 1024 * 1024;
-/// Frame size of the API port; headers arrive in such frames, too.
+/// Frame size on the API port. It also applies to header frames.
 pub(super) const API_FRAME_BYTES: u32 = 16 * 1024;
 /// Frame size between masters. A batch of entries takes a few frames, each with one or two system calls, instead of
 /// dozens.
@@ -94,7 +95,7 @@ impl Serving {
         check.before(status_codes::corrected(routes.into_handler()))
     }
 
-    /// Serves agents, users and programs.
+    /// Serves agents, users and API clients.
     pub(super) fn open_api(&self, access: &Access, listener: TcpListener) -> JoinHandle<()> {
         let incoming = listener::accept(listener, Port::Api, self.security.clone());
         serve(incoming, self.checked(access, self.routes.clone()), API_FRAME_BYTES, self.stop.clone())
@@ -135,8 +136,8 @@ impl Serving {
     }
 }
 
-/// Serves the cluster port of a master without a cluster key: only Raft, in plain text. After `stop`, the task ends when
-/// the open calls have.
+/// Serves the cluster port of a master without a cluster key: only Raft, in plaintext. After `stop`, the task finishes
+/// once the open calls have completed.
 pub fn serve_raft(store: Store, listener: TcpListener, stop: CancellationToken) -> JoinHandle<()> {
     let incoming = listener::accept(listener, Port::Cluster, Security::default());
     let routes = Routes::default().with(RaftServer::service(store));
@@ -161,7 +162,7 @@ pub(super) fn own_socket(path: &Path) -> Result<UnixListener, StartError> {
     open().map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
-/// Serves until `stop`. When the task has ended, its port is closed.
+/// Serves until `stop`. When the task has finished, its port is closed.
 pub(super) fn serve(
     mut incoming: Incoming,
     service: Handler,

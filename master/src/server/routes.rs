@@ -1,6 +1,7 @@
-//! Passes each call to the gRPC service that its path names.
+//! Routes each call to a gRPC service by its path.
 //!
-//! tonic's own router is a web framework, which every build would compile and every call would go through.
+//! tonic's own router is built on a web framework, which would add compile time to every build and overhead to every
+//! call.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +24,7 @@ use tonic::{
 
 pub(super) type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-/// Answers calls, any number at the same time. Cheap to clone.
+/// Handles any number of calls concurrently. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Handler(Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>);
 

@@ -1,7 +1,7 @@
-//! Ends calls at their deadline, and corrects the answer that tonic gives to requests above the size limit.
+//! Cancels calls at their deadline, and corrects the status that tonic returns for oversized requests.
 //!
-//! Invariant: clients get the codes that gRPC defines for these cases, DEADLINE_EXCEEDED and RESOURCE_EXHAUSTED. tonic
-//! answers OUT_OF_RANGE, which retry policies treat differently.
+//! Invariant: clients receive the codes that gRPC specifies for these cases, DEADLINE_EXCEEDED and RESOURCE_EXHAUSTED.
+//! tonic returns OUT_OF_RANGE, which retry policies treat differently.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const STATUS: &str = "grpc-status";
 /// OUT_OF_RANGE and RESOURCE_EXHAUSTED.
 const CODES_OF_SIZE: [&str; 2] = ["11", "8"];
 
-/// Gives the answers of `services` the right codes.
+/// Corrects the status codes in the responses of `services`.
 pub(super) fn corrected(services: Handler) -> Handler {
     Handler::new(move |request| {
         let deadline = timeout(request.headers()).map(|timeout| Instant::now() + timeout);

@@ -1,8 +1,7 @@
-//! Tells sessions which of their instances changed, according to the change feed.
+//! Follows the change feed and notifies sessions of changes to their instances.
 //!
 //! Invariant: the cost depends on the number of changes, not on the number of nodes. The dispatcher only wakes
-//! sessions. What a session sends to its agent is derived from the state, so an unnecessary or repeated wake-up is
-//! harmless.
+//! sessions. A session derives its messages from the state, so a spurious or duplicate wake-up is harmless.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Shares the draining state: sessions record what balancers report, and ask which instances may be stopped.
+//! Shared connection draining state: sessions record balancer reports and query which instances may be stopped.
 //!
-//! Invariant: the core decides (`skein_master_state::drain`). This module shares the state, and wakes the dispatcher
-//! when there is something to decide.
+//! Invariant: `skein_master_state::drain` makes the decisions. This module only shares the state and wakes the
+//! dispatcher when a decision is needed.
 
 use std::{
     collections::BTreeSet,
@@ -31,7 +31,7 @@ impl DrainProgress {
         self.said.notify_one();
     }
 
-    /// Forgets the node's balancer, because its session has ended.
+    /// Forgets the node's balancer, because its session has closed.
     pub fn lost(&self, node: NodeId) {
         self.lock().lost(node);
     }

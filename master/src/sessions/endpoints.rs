@@ -1,6 +1,6 @@
-//! Shares the endpoint book: the dispatcher writes endpoints, and sessions read them.
+//! The shared endpoint book: the dispatcher writes endpoints, and sessions read them.
 //!
-//! Invariant: the core decides what is written and what is sent (`skein_master_state::endpoints`).
+//! Invariant: `skein_master_state::endpoints` decides what is written and what is sent.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

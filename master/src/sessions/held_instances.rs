@@ -1,8 +1,9 @@
-//! Keeps what agents hold while a recovery is open, because the restored state does not know all of it.
+//! Tracks the instances that agents have during a recovery, because the restored state does not include all of them.
 //!
-//! Invariant: a node has an entry from the first session after the restore on. It stays when the session ends, because
-//! containers go on without one. Nothing is kept after the recovery.
-//! Deliberately not here: what becomes of the instances (`skein_master_state::recovery`).
+//! Invariant: a node gets an entry with its first session after the restore. The entry outlives the session, because
+//! containers keep running without one. Nothing is kept after the recovery.
+//!
+//! See `skein_master_state::recovery` for what happens to the instances.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +41,7 @@ impl HeldInstances {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A session begins. `reports` are all instances that the agent holds.
+    /// Records the start of a session. `reports` covers all of the agent's instances.
     pub fn begin(&self, node: NodeId, reports: &[InstanceReport]) {
         let mut held = Held::new();
         update(&mut held, node, reports);
@@ -81,7 +82,7 @@ impl HeldInstances {
         (all.keys().copied().collect(), all.values().flat_map(|known| known.held.values()).cloned().collect())
     }
 
-    /// The nodes that have told everything they hold.
+    /// The nodes that have reported all of their instances.
     #[must_use]
     pub fn complete(&self, now: Instant) -> BTreeSet<NodeId> {
         let is_complete = |known: &HeldByNode| {

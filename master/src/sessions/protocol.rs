@@ -1,10 +1,10 @@
-//! Agrees with an agent on a version of the protocol.
+//! Negotiates the protocol version with an agent.
 
 use skein_proto::ProtocolRange;
 
 use crate::status::SessionError;
 
-/// Returns the version for a session with an agent of program version `agent`.
+/// Returns the protocol version for a session with an agent whose release version is `agent`.
 pub fn agree(ours: ProtocolRange, theirs: ProtocolRange, agent: &str) -> Result<u32, SessionError> {
     ours.common(theirs).ok_or_else(|| SessionError::OtherProtocol {
         ours,

@@ -1,7 +1,8 @@
-//! The sessions of all nodes, with an inbox for each.
+//! The sessions of all nodes, each with an inbox.
 //!
-//! Invariant: a node has one session, the newest stream of the highest incarnation. Writing to an inbox never waits.
-//! The inbox is bounded: when too many instances have changed, their ids are replaced by one flag for "everything".
+//! Invariant: a node has one session, which is the latest stream of its highest incarnation. Writing to an inbox never
+//! blocks. The inbox is bounded: when too many instances have changed, their ids are replaced by a single "everything
+//! changed" flag.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -36,7 +37,7 @@ pub struct Mailbox {
     pub incarnation: u64,
     /// The agent has a balancer, and receives endpoints.
     pub balances: bool,
-    /// The agent understands requests for tasks with volumes. An earlier version would end its session.
+    /// The agent supports volume task requests. An earlier version would close its session on receiving one.
     pub runs_volume_tasks: bool,
     inbox: Mutex<Inbox>,
     wake: Notify,
@@ -96,7 +97,7 @@ impl Mailbox {
         });
     }
 
-    /// Asks the agent for a log stream. Returns `false` when too many such requests are waiting.
+    /// Requests a log stream from the agent. Returns `false` if too many such requests are pending.
     #[must_use]
     pub fn ask_logs(&self, start: StartLogs) -> bool {
         let mut taken = false;
@@ -109,7 +110,7 @@ impl Mailbox {
         taken
     }
 
-    /// Asks the agent to run a command. Returns `false` when too many such requests are waiting.
+    /// Requests that the agent run a command. Returns `false` if too many such requests are pending.
     #[must_use]
     pub fn ask_exec(&self, start: StartExec) -> bool {
         let mut taken = false;
@@ -122,7 +123,7 @@ impl Mailbox {
         taken
     }
 
-    /// Asks the agent for a task with volumes. Returns `false` when too many such requests are waiting.
+    /// Requests a volume task from the agent. Returns `false` if too many such requests are pending.
     #[must_use]
     pub fn ask_volume_task(&self, start: StartVolumeTask) -> bool {
         let mut taken = false;
@@ -158,7 +159,7 @@ impl Registry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers the node's session. The previous one is told that it was replaced.
+    /// Registers the node's session. The previous session is notified that it was replaced.
     ///
     /// # Errors
     /// When a later incarnation of the agent has a session.
@@ -175,7 +176,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes the session. Returns whether it was still the node's present one.
+    /// Removes the session. Returns whether it was still the node's current session.
     pub fn leave(&self, mailbox: &Arc<Mailbox>) -> bool {
         let mut sessions = self.lock();
         let is_current = sessions.get(&mailbox.node).is_some_and(|current| Arc::ptr_eq(current, mailbox));

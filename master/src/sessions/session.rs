@@ -1,8 +1,8 @@
-//! The session of one agent: Hello, Welcome, all assignments, and then changes, heartbeats and reports.
+//! One agent's session: Hello, Welcome, the full set of assignments, and then changes, heartbeats and reports.
 //!
-//! Invariant: an agent receives nothing before its node is registered and its session is in the registry, so no change
-//! is lost between the full set and the first increment. The agent's reports are passed on in order. A message that
-//! violates the protocol ends only this session.
+//! Invariant: an agent receives nothing until its node is registered and its session is in the registry, so no change
+//! is lost between the full set and the first incremental update. The agent's reports are forwarded in order. A
+//! protocol violation closes only this session.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,7 +56,7 @@ const MAX_TEXT_BYTES: usize = 4096;
 
 type Inbound = Streaming<v1::SessionRequest>;
 
-/// Why a session ends.
+/// Why a session is closed.
 #[derive(Debug)]
 pub enum End {
     /// The agent is gone, so no error can be sent.
@@ -118,7 +118,7 @@ impl Drop for Entry {
     }
 }
 
-/// Serves one stream until it ends.
+/// Serves one stream until it closes.
 pub async fn serve(
     context: Arc<SessionContext>,
     outbox: &Outbox<v1::SessionResponse>,

@@ -1,9 +1,9 @@
-//! Handles an agent that has lost its data folder: finds the node that it was, and containers that no agent manages any
-//! more.
+//! Handles an agent that has lost its data directory: finds its previous node, and the containers that it orphaned.
 //!
-//! Invariant: a node takes the place of another one only if that node is down and had the same name, and its containers
-//! are on the engine of the connecting agent. Only then are its local volumes there, too.
-//! Deliberately not here: what happens to the former node (`skein-master-state`, `RegisterNode`).
+//! Invariant: a node replaces another only if that node is down, had the same name, and has its containers on the
+//! connecting agent's engine. Only then are its local volumes also there.
+//!
+//! See `RegisterNode` in `skein-master-state` for what happens to the previous node.
 
 use skein_common::{ClusterId, NodeId, node::Liveness};
 use skein_master_state::ClusterState;

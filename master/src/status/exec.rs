@@ -1,4 +1,4 @@
-//! Errors of commands in containers, and their codes.
+//! Exec errors and their status codes.
 
 use tonic::Code;
 

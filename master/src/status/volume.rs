@@ -1,10 +1,10 @@
-//! Errors of tasks with volumes, and their codes.
+//! Volume task errors and their status codes.
 
 use tonic::Code;
 
 use super::ErrorParts;
 
-/// Why something could not be done with volumes. The texts end with the next command, if there is one.
+/// Why a volume operation failed. Each message ends with the command to run next, if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeError {
     #[error(

@@ -1,7 +1,7 @@
-//! Gives a task with volumes to an agent, and follows it to its end.
+//! Assigns a volume task to an agent and tracks it to completion.
 //!
-//! Invariant: every wait has a timeout, because an agent tells its progress every few seconds. When this master stops
-//! leading, or nobody waits for the task any more, its stream ends, and the agent cancels the task.
+//! Invariant: every wait has a timeout, because an agent reports progress every few seconds. When this master loses
+//! leadership, or nothing is waiting for the task any more, the stream closes and the agent cancels the task.
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,10 +50,10 @@ impl VolumeStreams {
         Ok(ReceiverStream::new(stream))
     }
 
-    /// Finds out whether the node is connected and understands tasks with volumes. `name` is that of the node.
+    /// Checks that the node is connected and supports volume tasks. `name` is the node's name.
     ///
     /// # Errors
-    /// Why it cannot be asked.
+    /// Why the node cannot accept a task.
     pub fn check(&self, node: NodeId, name: &str) -> Result<(), VolumeError> {
         match self.sessions.of(node).map(|session| session.runs_volume_tasks) {
             Some(true) => Ok(()),
@@ -65,7 +65,7 @@ impl VolumeStreams {
         }
     }
 
-    /// Runs the task on the node. `name` is that of the node.
+    /// Runs the task on the node. `name` is the node's name.
     pub async fn run(
         self: &Arc<Self>,
         node: NodeId,

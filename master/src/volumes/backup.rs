@@ -1,7 +1,7 @@
-//! Makes, lists and deletes backups of volumes.
+//! Takes, lists and deletes volume backups.
 //!
-//! Invariant: the result of a backup is recorded only if the cluster uses backups of volumes, because masters of earlier
-//! versions do not know that command.
+//! Invariant: the result of a backup is recorded only if the cluster uses volume backups, because masters of earlier
+//! versions do not support that command.
 
 use std::{sync::PoisonError, time::Duration};
 
@@ -104,7 +104,8 @@ impl LeaderVolumes {
         done.and_then(|done| released.map(|()| done))
     }
 
-    /// The backups of a service or of one of its replicas, newest first; of an empty name all. `near` is asked first.
+    /// The backups of a service or of one of its replicas, newest first. An empty service name lists all backups. The
+    /// node `near` is queried first.
     pub async fn list(
         &self,
         service: &str,

@@ -1,9 +1,10 @@
-//! Copies a volume to a new one. Its node saves the content in the repository of the backups, and the node of the new volume
-//! creates it from there.
+//! Copies a volume to a new volume. The source node uploads the content to the backup repository, and the destination
+//! node creates the new volume from it.
 //!
-//! Invariant: no existing volume changes. The saved content is deleted when the copy has ended, whatever became of it. If
-//! that fails, or this master stops leading, a later prune deletes it.
-//! Deliberately not here: whether containers use the volume, which its agent knows.
+//! Invariant: no existing volume is modified. The uploaded content is deleted when the copy finishes, whether or not it
+//! succeeded. If that fails, or this master loses leadership, a later prune deletes it.
+//!
+//! The source node's agent, not this module, knows whether containers are using the volume.
 
 use skein_common::NodeId;
 use skein_proto::v1::{self, volume_task::Task};
@@ -26,7 +27,7 @@ pub struct CopyOrder {
 }
 
 impl LeaderVolumes {
-    /// Refuses a copy that cannot succeed, before anything is saved.
+    /// Rejects a copy that cannot succeed, before anything is uploaded.
     pub async fn check_copy(&self, order: &CopyOrder) -> Result<(), VolumeError> {
         self.check()?;
         let state = self.store.snapshot();

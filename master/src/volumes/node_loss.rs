@@ -1,7 +1,8 @@
-//! Lets a replica go on with its last backup on another node, because the one with its volumes is lost.
+//! Restores a replica from its latest backup on another node after the node with its volumes is lost.
 //!
-//! Invariant: each failure is recorded, so that it is told once and tried again later.
-//! Deliberately not here: which replicas move, and where (`master/planner`).
+//! Invariant: each failure is recorded, so that it is reported once and retried later.
+//!
+//! See `master/planner` for which replicas move and where.
 
 use skein_common::NodeId;
 use skein_master_planner::node_loss::LostReplica;

@@ -1,7 +1,7 @@
-//! Where backups of volumes are, as agents need to know it: the settings of the cluster, with the content of the secrets
-//! that they name.
+//! The volume backup repository settings that agents need: the cluster's settings, plus the values of the secrets that
+//! they reference.
 //!
-//! Invariant: passwords leave the masters only for agents, and are never logged.
+//! Invariant: the masters send passwords only to agents and never log them.
 
 use skein_common::cluster::VolumeBackupConfig;
 use skein_master_state::ClusterState;

@@ -1,8 +1,9 @@
-//! Restores the volumes of a replica from a backup, on its node or on another one.
+//! Restores a replica's volumes from a backup, on its current node or on another one. The agent moves the replaced
+//! content aside.
 //!
-//! Invariant: the replica is stopped before its volumes are written, and runs again only when all of them are restored, or
-//! as they were. If this master stops leading meanwhile, the next leader finds the restore in the state and begins it again.
-//! Deliberately not here: what becomes of the content that is replaced (the agent moves it aside).
+//! Invariant: the replica is stopped before its volumes are written, and restarts only when all of them are restored or
+//! are in their original state. If this master loses leadership during a restore, the next leader finds the restore in
+//! the state and restarts it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,11 +28,11 @@ pub struct RestoreOrder {
     pub replica: Replica,
     /// Id of the backup.
     pub backup: String,
-    /// Volumes in the backup; none if it is the output of a program.
+    /// The volumes in the backup; empty if the backup is the output of a command.
     pub volumes: Vec<String>,
     pub node: NodeId,
-    /// The masters themselves restore the replica, because this node is lost. It stays there if the node comes back
-    /// meanwhile.
+    /// Set if the masters initiated the restore because this node is lost. The replica stays on the lost node if that
+    /// node returns in the meantime.
     pub lost: Option<NodeId>,
 }
 
@@ -61,7 +62,7 @@ impl LeaderVolumes {
         self.write_volumes(order, false, on_progress).await
     }
 
-    /// Continues a restore that an earlier leader began.
+    /// Resumes a restore that a previous leader started.
     pub async fn resume(&self, order: &RestoreOrder) -> Result<(), VolumeError> {
         let _turn = self.turn(&order.replica, Some(order.node))?;
         let (service, slot) = order.replica.key();

@@ -1,9 +1,10 @@
-//! Backs up volumes by schedule while this master leads, lets replicas of lost nodes go on with their backups, and continues
-//! what an earlier leader left behind.
+//! While this master is the leader: takes scheduled volume backups, restores the replicas of lost nodes from their
+//! backups, and resumes a previous leader's unfinished work.
 //!
-//! Invariant: at most one backup runs on a node, and [`AT_ONCE`] in the cluster. Everything follows from the state, so a
-//! backup that was missed or failed is found again.
-//! Deliberately not here: which replicas are due (`master/planner`), and how a backup is made (`volumes`).
+//! Invariant: at most one backup runs per node, and at most [`AT_ONCE`] across the cluster. All work is derived from
+//! the state, so a missed or failed backup is picked up again.
+//!
+//! See `master/planner` for which replicas are due and `volumes` for how a backup is taken.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +36,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Replicas at work, each with the node that works with their volumes.
 type Busy = BTreeMap<(ServiceId, Slot), Option<NodeId>>;
 
-/// Runs until this master stops leading.
+/// Runs until this master loses leadership.
 pub async fn run(store: Store, volumes: Arc<LeaderVolumes>, tasks: TermTasks) {
     let looking = async {
         let mut changed = store.changed();

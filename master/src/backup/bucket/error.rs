@@ -1,6 +1,6 @@
-//! Explains why a bucket did not do what was asked: which bucket, the cause, and what the user can do.
+//! Describes a failed bucket operation: the bucket, the cause, and what the user can do.
 //!
-//! Invariant: a message never contains a URL that was signed, because others could use it.
+//! Invariant: a message never contains a presigned URL, because anyone who read it could use it.
 
 use serde::Deserialize;
 use skein_shell::settings::with_causes;
@@ -45,7 +45,7 @@ impl BucketError {
         self.code == "NoSuchKey"
     }
 
-    /// The server answered with an error status.
+    /// The server responded with an error status.
     pub(super) fn refused(folder: &BucketFolder, answer: &Answer) -> Self {
         let Explanation { code, message } =
             quick_xml::de::from_str(&String::from_utf8_lossy(&answer.body)).unwrap_or_default();
@@ -61,7 +61,7 @@ impl BucketError {
         }
     }
 
-    /// There was no complete answer.
+    /// No complete response was received.
     pub(super) fn failed(folder: &BucketFolder, error: &HttpError) -> Self {
         let is_redirect = matches!(error, HttpError::Redirect { .. });
         Self {
@@ -71,7 +71,7 @@ impl BucketError {
         }
     }
 
-    /// The answer to the question for a list is something else.
+    /// The response to a list request is not a listing.
     pub(super) fn no_list(folder: &BucketFolder) -> Self {
         let cause = "the server does not answer as an S3 server".to_owned();
         Self { advice: "correct backup-endpoint".to_owned(), ..Self::new(folder, cause) }

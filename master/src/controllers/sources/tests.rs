@@ -1,4 +1,4 @@
-//! Tests how answers are interpreted, and which sources are queried.
+//! Tests how responses are interpreted, and which sources are queried.
 
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

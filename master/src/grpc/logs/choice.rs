@@ -1,8 +1,8 @@
-//! Chooses the instances of a service whose output is shown.
+//! Selects the instances of a service whose logs are shown.
 //!
-//! Invariant: pure. The default is the output of running instances; `previous` selects what has ended. No output is in
-//! both. Only a slot without a newer running instance also shows its last output by default, so that the reason of a
-//! crash is never hidden.
+//! Invariant: the selection is pure. The default is the output of running instances, and `previous` selects the output
+//! of containers that have exited. The two never overlap. Only a slot without a newer running instance also shows its
+//! last output by default, so that the cause of a crash is never hidden.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ impl Candidate {
 pub struct Choice {
     /// Position among the candidates.
     pub position: usize,
-    /// Read the container before the newest one.
+    /// Read the container before the latest one.
     pub previous: bool,
 }
 

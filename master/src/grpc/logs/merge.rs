@@ -1,7 +1,7 @@
-//! Merges the output of several instances into one stream, ordered by time.
+//! Merges the output of several instances into one stream, in timestamp order.
 //!
-//! Invariant: each instance has its own queue, so that one with much output does not delay the others. A line is passed
-//! on once every other instance has a later one, has ended, or has been silent for a while.
+//! Invariant: each instance has its own queue, so a noisy instance does not delay the others. A line is emitted once
+//! every other instance has produced a later line, has closed its stream, or has been idle for a while.
 
 use std::{
     cmp::Reverse,
@@ -89,7 +89,7 @@ impl Merge {
     }
 }
 
-/// Passes on the lines until all sources have ended and no new ones can be added, or until the caller is gone.
+/// Forwards lines until all sources have closed and no new ones can be added, or until the caller disconnects.
 pub async fn run(
     mut sources: mpsc::UnboundedReceiver<mpsc::Receiver<Line>>,
     caller: mpsc::Sender<Line>,

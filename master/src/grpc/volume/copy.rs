@@ -1,7 +1,8 @@
-//! `CopyVolume`: checks the request, and tells the caller how far the copy is.
+//! `CopyVolume`: validates the request and streams progress to the caller.
 //!
-//! Invariant: what cannot succeed is refused before the stream begins.
-//! Deliberately not here: the copy itself (`volumes/copy`).
+//! Invariant: a request that cannot succeed is rejected before the stream starts.
+//!
+//! See `volumes/copy` for the copy itself.
 
 use skein_common::{Violations, service::is_volume_name};
 use skein_master_state::ClusterState;
@@ -13,7 +14,7 @@ use tonic::Status;
 use super::{QUEUE, read, required};
 use crate::{current_call, leadership::LeaderServices, status::CallError, volumes::CopyOrder};
 
-/// Begins the copy, which goes on when the caller has gone.
+/// Starts the copy, which continues if the caller disconnects.
 pub(super) async fn copy(
     leader: &LeaderServices,
     state: &ClusterState,

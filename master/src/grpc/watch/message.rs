@@ -1,4 +1,4 @@
-//! The messages of a watch. All watches send the same kinds of messages, but each has a wire type of its own.
+//! Watch messages. All watches send the same kinds of messages, but each has its own wire type.
 
 use std::convert::Infallible;
 
@@ -10,7 +10,7 @@ pub trait WatchMessage: Send + 'static {
     type Object: Send;
     type Change: Send;
 
-    /// An object that exists when the watch begins.
+    /// An object that exists when the watch starts.
     fn snapshot(object: Self::Object) -> Self;
     /// All existing objects have been sent.
     fn synced(revision: Revision) -> Self;

@@ -1,4 +1,4 @@
-//! Masters without a leader, and receivers that can or cannot be reached.
+//! Tests leaderless masters with reachable and unreachable receivers.
 
 use skein_common::{
     SilenceId,

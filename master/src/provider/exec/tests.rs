@@ -1,4 +1,4 @@
-//! Programs that work, and all the ways in which they can fail.
+//! Tests working provider executables, and all the ways in which they can fail.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 

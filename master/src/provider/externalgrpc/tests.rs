@@ -1,4 +1,4 @@
-//! Tests against a server of the protocol in this process, which can also fail.
+//! Tests against an in-process server for the protocol, with fault injection.
 
 use std::{
     collections::HashMap,
