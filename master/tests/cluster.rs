@@ -1,7 +1,8 @@
-//! Tests with masters in this process, real Raft and real gRPC. Agents are scripted.
+//! Tests that run in-process masters with real Raft and real gRPC. Agents are scripted.
 //!
 //! Invariant: no test sleeps for a fixed time; each polls until its condition holds.
-//! Deliberately not here: Raft under faults (`raft_store.rs`), real agents (`tests/`).
+//!
+//! See `raft_store.rs` for Raft under faults, and the top-level `tests/` directory for tests with real agents.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 

@@ -1,5 +1,5 @@
-//! Tests with three real stores in one process, over real gRPC on loopback: forming a cluster, writing, failover,
-//! catching up and changing members. They wait for conditions, and the system chooses the ports.
+//! Tests with three real stores in one process, over real gRPC on loopback: bootstrap, writes, failover, catch-up and
+//! membership changes. The tests poll for conditions, and the operating system assigns the ports.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 

@@ -1,4 +1,4 @@
-//! A scripted agent, which sends only what the test tells it to.
+//! A scripted agent that sends only the messages that the test specifies.
 
 use std::net::SocketAddr;
 

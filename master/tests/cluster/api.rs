@@ -1,4 +1,4 @@
-//! Tests the API with a table of calls and their expected answers.
+//! Tests the API with a table of calls and their expected responses.
 
 use std::collections::BTreeMap;
 

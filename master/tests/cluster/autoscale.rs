@@ -1,4 +1,4 @@
-//! Asks a real master what the autoscaler would decide.
+//! Queries a real master for what the autoscaler would decide.
 
 use prost_types::Timestamp;
 use skein_proto::v1::{self, external_target::Target};

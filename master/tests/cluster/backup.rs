@@ -1,4 +1,4 @@
-//! Backups: a cluster is restored from nothing with the commands of the manual, and the leader makes backups by schedule.
+//! Backups: restoring a cluster from scratch with the commands in the manual, and scheduled backups on the leader.
 
 use std::{
     fs,

@@ -1,4 +1,5 @@
-//! Backups in a bucket: an S3 server runs in this process, behind a gate that breaks connections where a test wants it.
+//! Backups to a bucket. An in-process S3 server runs behind a proxy that drops connections at points that the test
+//! chooses.
 
 use std::{
     collections::VecDeque,

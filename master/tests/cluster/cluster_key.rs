@@ -1,4 +1,4 @@
-//! The cluster key is replaced while masters, nodes and users work, and masters are locked.
+//! Rotating the cluster key while masters, nodes and users are active, and locking masters.
 
 use std::{
     fs,

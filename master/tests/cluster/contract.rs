@@ -1,4 +1,4 @@
-//! What client programs rely on: errors that name their cause, updates of single fields, and consistent answers.
+//! The contract that API clients rely on: errors that identify their cause, partial updates, and consistent responses.
 
 use skein_common::service::Publish;
 use skein_master_planner::testing::{publishing, replicated, spec};

@@ -1,4 +1,4 @@
-//! Changes of leader: sessions, writes, and calls that followers forward.
+//! Leader changes: sessions, writes, and calls that followers forward.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

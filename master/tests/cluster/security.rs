@@ -1,4 +1,4 @@
-//! A secured cluster: who may call what, how machines join, and when access ends.
+//! A secured cluster: authorization, how machines join, and when access is revoked or expires.
 
 use std::{path::PathBuf, time::Duration};
 

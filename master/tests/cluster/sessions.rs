@@ -1,4 +1,4 @@
-//! Sessions: what agents receive, and how sessions end.
+//! Sessions: what agents receive, and how sessions are closed.
 
 use std::time::Duration;
 

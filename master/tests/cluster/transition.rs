@@ -1,4 +1,4 @@
-//! A cluster in plain text gets a cluster key, one master after the other, and refuses plain text in the end.
+//! Migrating a plaintext cluster to a cluster key, one master at a time, until it rejects plaintext connections.
 
 use skein_master::server::{Master, MasterConfig, MasterHandle};
 use skein_proto::v1::{

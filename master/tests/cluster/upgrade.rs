@@ -1,4 +1,4 @@
-//! Masters of different versions: what is new is refused until the last one is upgraded.
+//! Mixed-version masters: new features are rejected until the last master is upgraded.
 
 use std::path::Path;
 

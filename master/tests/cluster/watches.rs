@@ -1,4 +1,4 @@
-//! The watch protocol: snapshot, synced, changes, resuming, and how a watch ends.
+//! The watch protocol: snapshot, synced marker, changes, resumption and termination.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Requests of clients other than tonic's, tested on the wire.
+//! Wire-level tests of requests from clients other than tonic.
 
 use std::net::SocketAddr;
 

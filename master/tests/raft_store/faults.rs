@@ -1,4 +1,4 @@
-//! Failures and data loss: acknowledged writes survive, and an impossible operation fails quickly.
+//! Failures and data loss: acknowledged writes survive, and an operation that cannot succeed fails fast.
 
 use std::time::{Duration, Instant};
 

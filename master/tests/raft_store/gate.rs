@@ -1,4 +1,4 @@
-//! A gate in front of a master's cluster port, which can be closed.
+//! A proxy in front of a master's cluster port that tests can close.
 
 use std::{net::SocketAddr, time::Duration};
 

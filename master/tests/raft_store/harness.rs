@@ -1,4 +1,4 @@
-//! A cluster of stores in this process.
+//! An in-process cluster of stores.
 
 use std::{
     collections::BTreeMap,

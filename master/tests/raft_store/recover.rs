@@ -1,4 +1,4 @@
-//! One master survives, and becomes a cluster of its own.
+//! Recovering a single-master cluster from the only surviving master.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! A master whose state differs is found, and gets that of the others. Equal masters stay as they are.
+//! A master whose state has diverged is detected and receives the majority's state. The other masters are unaffected.
 
 use std::path::Path;
 

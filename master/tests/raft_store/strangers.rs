@@ -1,4 +1,4 @@
-//! Calls of strangers and invalid messages are refused, and have no other effect.
+//! Calls from unknown peers and invalid messages are rejected without side effects.
 
 use skein_master_consensus::raft::network::peers::{CLOCK_KEY, FORMATION_KEY, MEMBER_KEY, TARGET_KEY};
 
