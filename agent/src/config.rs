@@ -48,12 +48,11 @@ const POOL_JOIN: &str = "SKEIN_JOIN";
 const VOLUMES_PROGRAM: &str = "skein-volumes";
 const RESERVED_LABELS: &str = "io.skein.";
 
-/// Skein's agent: runs containers on this node for the masters, and reports.
+/// The Skein agent runs containers on this node and reports their status to the masters.
 ///
-/// It needs Docker and the address of at least one master; everything else has a default.
-/// Containers go on when the agent ends, and when no master can be reached; an agent that starts
-/// again finds them by their labels. Several agents may share a Docker daemon, each with its own
-/// data folder.
+/// It requires Docker and the address of at least one master; all other settings have defaults. Containers keep running
+/// when the agent exits or the masters are unreachable, and a restarted agent finds them by their labels. Several
+/// agents can share a Docker daemon if each has its own data directory.
 #[derive(Debug, Parser)]
 #[command(name = "skein-agent", version, about, long_about)]
 struct CommandLine {
@@ -63,76 +62,77 @@ struct CommandLine {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run the agent until SIGTERM or SIGINT; its containers keep running.
+    /// Run the agent until it receives SIGTERM or SIGINT; containers keep running after it exits.
     #[command(after_help = "Example:\n  \
         skein-agent run --name n1 --masters 10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070 \\\n    \
         --advertise-address 10.0.0.11 --label zone=a --reserve-memory 512MiB --reserve-cpu 0.5")]
     Run(Box<Run>),
-    /// Removes what an agent that has ended for good left on this machine beside its containers and its folder: the
-    /// addresses of services on the loopback interface, and secrets in memory.
+    /// Clean up after a decommissioned agent: remove service addresses from the loopback interface and secrets from
+    /// memory. Containers and the data directory are kept.
     #[command(after_help = "Example:\n  skein-agent uninstall --data-dir /var/lib/skein/agent")]
     Uninstall {
-        /// The folder of the agent
-        #[arg(long, env = "SKEIN_AGENT_DATA_DIR", value_name = "FOLDER", default_value = DEFAULT_DATA_DIR)]
+        /// Data directory of the agent
+        #[arg(long, env = "SKEIN_AGENT_DATA_DIR", value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
         data_dir: PathBuf,
-        /// The folder for secrets that the agent was started with
-        #[arg(long, env = "SKEIN_AGENT_SECRETS_DIR", value_name = "FOLDER", default_value = DEFAULT_SECRETS_DIR)]
+        /// Secrets directory that the agent was started with
+        #[arg(long, env = "SKEIN_AGENT_SECRETS_DIR", value_name = "DIR", default_value = DEFAULT_SECRETS_DIR)]
         secrets_dir: PathBuf,
     },
-    /// Write the manual pages into a folder; for the packages.
+    /// Write the man pages to a directory (used for packaging).
     #[command(hide = true)]
-    Manual { folder: PathBuf },
+    Manual {
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
 }
 
 #[derive(Debug, clap::Args)]
 struct Run {
-    /// TOML file with any of these settings, named as the flags are.
+    /// TOML configuration file; its keys have the same names as the flags.
     #[arg(long, env = "SKEIN_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
 }
 
-/// What can be set.
+/// The agent's settings, read from flags, environment variables and the configuration file.
 #[derive(Debug, Default, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 struct Settings {
-    /// Name of this node, unique in the cluster: 1 to 63 of a-z A-Z 0-9 _ . -
-    /// [default: the host name]
+    /// Node name, unique in the cluster: 1 to 63 characters from a-z A-Z 0-9 _ . - [default: the hostname]
     #[arg(long, env = "SKEIN_AGENT_NAME")]
     name: Option<String>,
-    /// Token with which a new node joins the cluster, and the API addresses of masters, as
-    /// skein cluster join-token node prints them; `local` joins the master on this machine. Ignored once the node
-    /// has joined.
+    /// Join token and master API addresses, as printed by skein cluster join-token node; `local` joins the master on
+    /// this machine. Ignored once the node has joined.
     #[arg(long, env = "SKEIN_AGENT_JOIN", value_name = "TOKEN@HOST:PORT,...", hide_env_values = true)]
     join: Option<String>,
-    /// API addresses of the masters; one that answers is enough, it knows the others. Not needed by a
-    /// node that joins or has joined with a token.
+    /// API addresses of the masters. One reachable master is enough to discover the others. Not required if the node
+    /// joins, or has joined, with a token.
     #[arg(long, env = "SKEIN_AGENT_MASTERS", value_name = "HOST:PORT,...")]
     masters: Option<String>,
-    /// Folder for the node's identity and checkpoint; created if it is missing, and used by one agent only
+    /// Directory for the node's identity and checkpoint; created if missing, and cannot be shared between agents
     /// [default: /var/lib/skein/agent]
-    #[arg(long, env = "SKEIN_AGENT_DATA_DIR", value_name = "FOLDER")]
+    #[arg(long, env = "SKEIN_AGENT_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Folder on tmpfs for the secrets of containers and for private keys; several agents may share it
-    /// [default: /run/skein/secrets]
-    #[arg(long, env = "SKEIN_AGENT_SECRETS_DIR", value_name = "FOLDER")]
+    /// Directory on tmpfs for container secrets and private keys; can be shared between agents [default:
+    /// /run/skein/secrets]
+    #[arg(long, env = "SKEIN_AGENT_SECRETS_DIR", value_name = "DIR")]
     secrets_dir: Option<PathBuf>,
-    /// Address or host name under which the node's ports are reached, without a port.
+    /// IP address or hostname, without a port, at which this node's ports are reachable.
     #[arg(long, env = "SKEIN_AGENT_ADVERTISE_ADDRESS", value_name = "HOST")]
     advertise_address: Option<String>,
-    /// Label of the node for placement constraints, e.g. zone=a; may be repeated.
+    /// Node label for placement constraints, such as zone=a; can be repeated.
     #[arg(long = "label", env = "SKEIN_AGENT_LABELS", value_name = "KEY=VALUE", value_delimiter = ',')]
     #[serde(rename = "labels")]
     label: Vec<String>,
-    /// Pool of nodes that this one belongs to; services ask for it as node.pool.
+    /// Node pool that this node belongs to; services select it with node.pool.
     #[arg(long, env = "SKEIN_AGENT_POOL", value_name = "NAME")]
     pool: Option<String>,
-    /// What the provider of its pool calls this machine, when that is not its name: aws:///eu-1a/i-0123
+    /// ID of this machine at the pool's provider, if it differs from the node name, such as aws:///eu-1a/i-0123
     #[arg(long, env = "SKEIN_AGENT_PROVIDER_ID", value_name = "ID")]
     provider_id: Option<String>,
-    /// Devices of a generic resource, perhaps with their model: gpu=2, gpu=4:A100, licence=8;
-    /// may be repeated.
+    /// Generic resource with its device count and optional model, such as gpu=2, gpu=4:A100 or licence=8; can be
+    /// repeated.
     #[arg(
         long = "resource",
         env = "SKEIN_AGENT_RESOURCES",
@@ -141,8 +141,8 @@ struct Settings {
     )]
     #[serde(rename = "resources")]
     resource: Vec<String>,
-    /// File behind a device of a resource, mounted into the instance that gets that device: gpu:0=/dev/dri/card0;
-    /// devices are numbered from 0; may be repeated, also for one device.
+    /// Device file to mount into the instance that is allocated this device, such as gpu:0=/dev/dri/card0. Devices are
+    /// numbered from 0. Can be repeated, including for the same device.
     #[arg(
         long = "device",
         env = "SKEIN_AGENT_DEVICES",
@@ -151,41 +151,40 @@ struct Settings {
     )]
     #[serde(rename = "devices")]
     device: Vec<String>,
-    /// Container engine: unix:///path or tcp://host:port [default: unix:///var/run/docker.sock]
+    /// Container engine endpoint: unix:///path or tcp://host:port [default: unix:///var/run/docker.sock]
     #[arg(long, env = "SKEIN_AGENT_DOCKER_HOST", value_name = "URL")]
     docker_host: Option<String>,
-    /// Memory that instances cannot reserve: 512MiB, 2GiB [default: 0]
+    /// Memory to set aside for the system, which instances cannot reserve, such as 512MiB or 2GiB [default: 0]
     #[arg(long, env = "SKEIN_AGENT_RESERVE_MEMORY", value_name = "AMOUNT")]
     reserve_memory: Option<Bytes>,
-    /// CPU that instances cannot reserve, in cores: 0.5, 2 [default: 0]
+    /// CPU cores to set aside for the system, which instances cannot reserve, such as 0.5 or 2 [default: 0]
     #[arg(long, env = "SKEIN_AGENT_RESERVE_CPU", value_name = "CORES")]
     reserve_cpu: Option<Cores>,
-    /// Address at which this node listens on the published ports of services; give each of several
-    /// agents on one machine its own [default: 0.0.0.0]
+    /// Address on which to listen for published service ports; agents on the same machine need different addresses
+    /// [default: 0.0.0.0]
     #[arg(long, env = "SKEIN_AGENT_INGRESS_ADDRESS", value_name = "ADDRESS")]
     ingress_address: Option<IpAddr>,
-    /// Threads of the balancer behind published ports; 0 = this node listens on none
-    /// [default: one a core, at most 4]
+    /// Number of load balancer threads for published ports; 0 disables published ports on this node [default: one per
+    /// core, at most 4]
     #[arg(long, env = "SKEIN_AGENT_PROXY_THREADS", value_name = "COUNT")]
     proxy_threads: Option<usize>,
-    /// Address of this node's name server, which containers use: an IPv4 address, bridge (the engine's own) or
-    /// off (no names, no virtual addresses of services); give each of several agents on one machine its own
-    /// [default: bridge]
+    /// Address of this node's DNS server for containers: an IPv4 address, bridge (the engine's bridge address) or off
+    /// (disables service names and virtual IPs); agents on the same machine need different addresses [default: bridge]
     #[arg(long, env = "SKEIN_AGENT_DNS_ADDRESS", value_name = "ADDRESS")]
     dns_address: Option<String>,
-    /// Address and port at which Prometheus may read /metrics: 127.0.0.1:7060, 0.0.0.0:7060. It tells
-    /// names of services and figures, to whoever asks [default: not served]
+    /// Address on which to serve /metrics for Prometheus, such as 127.0.0.1:7060 or 0.0.0.0:7060. The endpoint has no
+    /// authentication and exposes service names and metrics [default: disabled]
     #[arg(long, env = "SKEIN_AGENT_METRICS_ADDRESS", value_name = "ADDRESS:PORT")]
     metrics_address: Option<SocketAddr>,
-    /// Where requests of services with `access_log: true` are written, a line of JSON each: a file, - (standard output)
-    /// or off. A file that was moved away is created again [default: -]
+    /// Access log for services with `access_log: true`, one JSON line per request: a file, - (standard output) or off.
+    /// The file is recreated if it is moved [default: -]
     #[arg(long, env = "SKEIN_AGENT_ACCESS_LOG", value_name = "FILE")]
     access_log: Option<String>,
-    /// How full the disk of Docker's images may be before images are removed that this agent pulled and no container has
-    /// needed for an hour, the longest unneeded first: 1% to 99%, or off [default: 85%]
+    /// Usage of Docker's image disk above which unused images are removed, least recently used first: 1% to 99%, or
+    /// off. Applies only to images that this agent pulled and that no container has used for an hour [default: 85%]
     #[arg(long, env = "SKEIN_AGENT_IMAGE_DISK_LIMIT", value_name = "PERCENT")]
     image_disk_limit: Option<String>,
-    /// [default: text]
+    /// Log format [default: text]
     #[arg(long, env = "SKEIN_AGENT_LOG_FORMAT", value_enum)]
     log_format: Option<LogFormat>,
 }

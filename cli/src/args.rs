@@ -15,48 +15,48 @@ use crate::{command::Command, completion};
 pub const OVERVIEW: &str = "\
 skein runs containers on a cluster of machines.
 
-Most used:
-  skein apply -f compose.yaml            create or update the services of a Compose file
-  skein plan -f compose.yaml             show what that would change, and change nothing
-  skein service ls                       list services and how many of their instances are ready
-  skein service ps SERVICE               list the instances of a service: node, phase, reason
+Common commands:
+  skein apply -f compose.yaml            create or update services from a Compose file
+  skein plan -f compose.yaml             preview the changes without applying them
+  skein service ls                       list services and their ready instances
+  skein service ps SERVICE               list a service's instances with node, phase and reason
   skein service scale SERVICE=5          change the number of instances
-  skein logs -f SERVICE                  follow the output of its containers
-  skein exec -it SERVICE -- sh           open a shell in one of its containers
-  skein port-forward SERVICE 8080:80     reach a port of its container from this machine
-  skein events -w                        follow the events of the cluster
-  skein job ls                           list jobs, their schedules and last results
+  skein logs -f SERVICE                  follow a service's logs
+  skein exec -it SERVICE -- sh           open a shell in a container
+  skein port-forward SERVICE 8080:80     forward a local port to a container
+  skein events -w                        watch cluster events
+  skein job ls                           list jobs with their schedules and last results
   skein node ls                          list nodes
   skein node drain NODE                  move all instances to other nodes
-  skein pool ls                          list node pools, which grow and shrink with demand
+  skein pool ls                          list node pools, which scale with demand
   skein alert ls                         list alerts
-  skein rebalance                        spread instances evenly over the nodes
-  skein cluster status                   show the masters and their leader
+  skein rebalance                        spread instances evenly across nodes
+  skein cluster status                   show the masters and the current leader
   skein login TOKEN@HOST:PORT            log in to a cluster
   skein secret set NAME                  store a password that services read as a file
   skein top                              show resource usage, highest first
-  skein metrics query EXPRESSION         chart a metric of the last hour
-  skein balance SERVICE                  show how requests are distributed over instances
-  skein stack rm STACK                   remove all services of a stack
+  skein metrics query EXPRESSION         chart a metric from the last hour
+  skein balance SERVICE                  show how requests are distributed across instances
+  skein stack rm STACK                   remove a stack and all its services
 
-  skein --help           all commands and options
-  skein COMMAND --help   examples and every option of a command";
+  skein --help           list all commands and global options
+  skein COMMAND --help   show a command's options and examples";
 
 #[derive(Debug, Parser)]
 #[command(
     name = "skein",
     version,
-    about = "Runs containers on a cluster of machines",
-    long_about = "Runs containers on a cluster of machines.\n\nskein sends each request to one of the masters. When a \
-                  master does not answer, it tries the next one. Changes are repeated safely: the cluster makes each \
-                  of them once.",
+    about = "Run containers on a cluster of machines",
+    long_about = "Run containers on a cluster of machines.\n\nskein sends each request to one of the masters. If that \
+                  master is unreachable, skein tries the next one. Retries are safe, because the cluster applies each \
+                  change only once.",
     after_help = "\
 Exit codes:
   0   success
-  1   failed
-  2   accepted, but not as asked: timed out, rolled back, paused, or waiting for promotion
-  64  wrong usage, or an error in a file
-  69  no master can be reached",
+  1   failure
+  2   accepted but not completed: timed out, rolled back, paused, or waiting for promotion
+  64  invalid usage, or an error in an input file
+  69  no master is reachable",
     max_term_width = 110,
     disable_help_subcommand = true
 )]
@@ -70,14 +70,14 @@ pub struct Cli {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Addresses of masters, tried in this order; the port is 7070 unless given [env: SKEIN_MASTERS]
+    /// Master addresses, tried in order; the default port is 7070 [env: SKEIN_MASTERS]
     ///
-    /// Without this option skein uses SKEIN_MASTERS, then the current context (see skein context), then a master on this
-    /// machine: its socket in /run/skein if you may open it, else 127.0.0.1:7070. The login comes from skein login, or from
-    /// SKEIN_TOKEN and SKEIN_CLUSTER_PIN.
+    /// Without this option, skein uses SKEIN_MASTERS, then the current context (see skein context), then the master on
+    /// this machine: its socket in /run/skein if you have access to it, otherwise 127.0.0.1:7070. Credentials come from
+    /// skein login, or from SKEIN_TOKEN and SKEIN_CLUSTER_PIN.
     #[arg(long, short = 'm', global = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub master: Vec<String>,
-    /// Use the masters of this context (see skein context) [env: SKEIN_CONTEXT]
+    /// Context to use (see skein context) [env: SKEIN_CONTEXT]
     #[arg(
         add = ArgValueCompleter::new(completion::contexts),
         long,
@@ -97,13 +97,13 @@ pub struct Global {
         hide_possible_values = false
     )]
     pub output: Format,
-    /// Keep trying for this time when masters do not answer or have no leader
+    /// How long to retry when the masters are unreachable or have no leader
     #[arg(long, global = true, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
-    /// Print only results and errors; print only the names in lists
+    /// Print only results and errors; in lists, print only names
     #[arg(long, short, global = true)]
     pub quiet: bool,
-    /// Read from any master, even without a leader; the answer may be out of date
+    /// Read from any master, even without a leader; results may be stale
     #[arg(long, global = true)]
     pub stale: bool,
 }

@@ -127,7 +127,7 @@ fn rest<'a>(typed: &str, words: &[&'a str]) -> Option<Vec<&'a str>> {
     Some([&words[..at], &words[at + option.len()..]].concat())
 }
 
-/// Options of `docker stack deploy` and `docker service update` that scripts use and that have no effect here.
+/// Options of `docker stack deploy` and `docker service update` that are accepted for script compatibility and ignored.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Ignored {
     #[arg(long, hide = true)]

@@ -61,7 +61,7 @@ impl Goal {
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct WaitArgs {
-    /// Return as soon as the cluster has accepted the request
+    /// Exit as soon as the cluster has accepted the request
     #[arg(
         long,
         short,
@@ -75,7 +75,7 @@ pub struct WaitArgs {
         value_name = "BOOL"
     )]
     pub detach: bool,
-    /// Wait at most this long for the result; then end with exit code 2
+    /// Maximum time to wait for the result before exiting with code 2
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = humantime::parse_duration)]
     pub wait_timeout: Duration,
 }

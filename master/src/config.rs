@@ -41,7 +41,7 @@ const AUTOSCALE: (Duration, Duration) = (Duration::from_millis(500), Duration::f
 /// Allowed range of the heartbeat interval: shorter intervals load the machine, longer ones delay elections.
 const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(10));
 
-/// Skein's master: keeps the cluster's state and decides where instances run.
+/// The Skein master stores the cluster state and schedules instances onto nodes.
 #[derive(Debug, Parser)]
 #[command(name = "skein-master", version, about)]
 struct CommandLine {
@@ -51,47 +51,50 @@ struct CommandLine {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run a master until SIGTERM or SIGINT.
+    /// Run a master until it receives SIGTERM or SIGINT.
     Run(Box<Run>),
-    /// Make a cluster of one master out of this master's data, when most masters are lost for good.
+    /// Create a single-master cluster from this master's data after quorum is permanently lost.
     ///
-    /// Stop the master first. Its old data is kept beside the folder.
+    /// Stop the master first. Its old data is preserved next to the data directory.
     Recover {
-        /// Folder with the data of the master that survived.
-        #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "FOLDER")]
+        /// Data directory of the surviving master.
+        #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Make a cluster of one master out of a backup, when no master has its data any more.
+    /// Create a single-master cluster from a backup after all masters have lost their data.
     ///
-    /// Data that is in the folder is kept beside it.
+    /// Any existing data is preserved next to the data directory.
     Restore(Box<RestoreOptions>),
-    /// Write a new cluster key to a file, for masters that are set up by a program.
+    /// Generate a cluster key and write it to a file, for automated provisioning of masters.
     ///
-    /// Give every master the same file with --cluster-key-file.
+    /// Pass the same file to every master with --cluster-key-file.
     NewKey { file: PathBuf },
-    /// Write the manual pages into a folder; for the packages.
+    /// Write the man pages to a directory (used for packaging).
     #[command(hide = true)]
-    Manual { folder: PathBuf },
+    Manual {
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
 }
 
 #[derive(Debug, clap::Args)]
 struct Run {
-    /// TOML file with any of these settings, named as the flags are.
+    /// TOML configuration file; its keys have the same names as the flags.
     #[arg(long, env = "SKEIN_MASTER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
 }
 
-/// What can be set.
+/// The master's settings, read from flags, environment variables and the configuration file.
 #[derive(Debug, Default, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 struct Settings {
-    /// Name of this master, unique in the cluster: 1 to 63 of a-z A-Z 0-9 _ . -
+    /// Name of this master, unique in the cluster: 1 to 63 characters from a-z A-Z 0-9 _ . -
     #[arg(long, env = "SKEIN_MASTER_NAME")]
     name: Option<String>,
-    /// Folder for the Raft log, snapshots and the identity of this master; created if it is missing.
-    #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "FOLDER")]
+    /// Directory for the Raft log, snapshots and this master's identity; created if missing.
+    #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Address on which the API listens [default: 127.0.0.1:7070]
     #[arg(long, env = "SKEIN_MASTER_API_ADDRESS", value_name = "HOST:PORT")]
@@ -99,83 +102,81 @@ struct Settings {
     /// Address on which this master listens for the other masters [default: 127.0.0.1:7071]
     #[arg(long, env = "SKEIN_MASTER_CLUSTER_ADDRESS", value_name = "HOST:PORT")]
     cluster_address: Option<String>,
-    /// Address on which /metrics is served for Prometheus, such as 127.0.0.1:7072 [default: not served]
+    /// Address on which to serve /metrics for Prometheus, such as 127.0.0.1:7072 [default: disabled]
     #[arg(long, env = "SKEIN_MASTER_METRICS_ADDRESS", value_name = "HOST:PORT")]
     metrics_address: Option<String>,
-    /// Address of the API that agents, clients and other masters use [default: the one it listens on]
+    /// API address to advertise to agents, clients and other masters [default: the listen address]
     #[arg(long, env = "SKEIN_MASTER_ADVERTISE_API_ADDRESS", value_name = "HOST:PORT")]
     advertise_api_address: Option<String>,
-    /// All masters of a new cluster with their cluster addresses: m1=host:port,m2=host:port,...
-    /// Used at the first start only. Without it the master waits until an existing cluster adds it.
+    /// Names and cluster addresses of all masters of a new cluster: m1=host:port,m2=host:port,... Used only on first
+    /// start. If omitted, the master waits to be added to an existing cluster.
     #[arg(long, env = "SKEIN_MASTER_INITIAL_MASTERS", value_name = "NAME=HOST:PORT,...")]
     initial_masters: Option<String>,
-    /// A follower starts an election after 1.7 to 2 times this time without a message from the leader
-    /// [default: 600ms]
+    /// Election timeout; a follower starts an election after 1.7 to 2 times this duration without a message from the
+    /// leader [default: 600ms]
     #[arg(long, env = "SKEIN_MASTER_ELECTION_TIMEOUT", value_name = "DURATION")]
     election_timeout: Option<Span>,
-    /// Time between two heartbeats of the leader [default: 150ms]
+    /// Interval between leader heartbeats [default: 150ms]
     #[arg(long, env = "SKEIN_MASTER_HEARTBEAT_INTERVAL", value_name = "DURATION")]
     heartbeat_interval: Option<Span>,
-    /// A node that sends nothing for this time is down, and its instances are replaced
-    /// [default: 10s]
+    /// How long a node can be unresponsive before it is marked as down and its instances are replaced [default: 10s]
     #[arg(long, env = "SKEIN_MASTER_NODE_DOWN_AFTER", value_name = "DURATION")]
     node_down_after: Option<Span>,
-    /// Time between two passes of the autoscaler over all services [default: 5s]
+    /// Interval at which the autoscaler evaluates all services [default: 5s]
     #[arg(long, env = "SKEIN_MASTER_AUTOSCALE_PERIOD", value_name = "DURATION")]
     autoscale_period: Option<Span>,
-    /// Folder whose programs pools of nodes may run to make and delete machines; the same programs belong on
-    /// every master [default: none are run]
-    #[arg(long, env = "SKEIN_MASTER_PROVIDER_DIR", value_name = "FOLDER")]
+    /// Directory of provider executables that node pools can run to create and delete machines; install the same
+    /// executables on every master [default: disabled]
+    #[arg(long, env = "SKEIN_MASTER_PROVIDER_DIR", value_name = "DIR")]
     provider_dir: Option<PathBuf>,
-    /// Folder whose programs receivers of alerts may run; the same programs belong on every master
-    /// [default: none may be run]
-    #[arg(long, env = "SKEIN_MASTER_ALERT_PROGRAMS", value_name = "FOLDER")]
+    /// Directory of executables that alert receivers can run; install the same executables on every master [default:
+    /// disabled]
+    #[arg(long, env = "SKEIN_MASTER_ALERT_PROGRAMS", value_name = "DIR")]
     alert_programs: Option<PathBuf>,
-    /// Folder, or s3://BUCKET/FOLDER, in which the leader makes backups of the cluster's state; the same setting
-    /// belongs on every master [default: none are made]
-    #[arg(long, env = "SKEIN_MASTER_BACKUP_DIR", value_name = "FOLDER")]
+    /// Directory or s3://BUCKET/PREFIX where the leader stores scheduled backups of the cluster state; use the same
+    /// value on every master [default: disabled]
+    #[arg(long, env = "SKEIN_MASTER_BACKUP_DIR", value_name = "DIR")]
     backup_dir: Option<PathBuf>,
-    /// When backups are made, as a cron line in UTC [default: 0 3 * * *]
+    /// Backup schedule, as a cron expression in UTC [default: 0 3 * * *]
     #[arg(long, env = "SKEIN_MASTER_BACKUP_SCHEDULE", value_name = "CRON")]
     backup_schedule: Option<String>,
-    /// URL of the S3 server for --backup-dir s3://BUCKET/FOLDER [default: Amazon's for the region]
+    /// S3 endpoint URL for --backup-dir s3://BUCKET/PREFIX [default: the AWS endpoint for the region]
     #[arg(long, env = "SKEIN_MASTER_BACKUP_ENDPOINT", value_name = "URL")]
     backup_endpoint: Option<String>,
-    /// Region of this bucket [default: us-east-1]
+    /// Region of the backup bucket [default: us-east-1]
     #[arg(long, env = "SKEIN_MASTER_BACKUP_REGION", value_name = "REGION")]
     backup_region: Option<String>,
-    /// File with lines for AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY of this bucket [default: the environment
-    /// has them]
+    /// File that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the backup bucket, one per line [default: read
+    /// from the environment]
     #[arg(long, env = "SKEIN_MASTER_BACKUP_CREDENTIALS_FILE", value_name = "FILE")]
     backup_credentials_file: Option<PathBuf>,
-    /// How long all masters must have run a new version before its functions can be used. Until then you can go back
-    /// to the version before [default: 10m]
+    /// How long all masters must run a new version before its features are enabled. Until then, you can downgrade to
+    /// the previous version [default: 10m]
     #[arg(long, env = "SKEIN_MASTER_UPGRADE_DELAY", value_name = "DURATION")]
     upgrade_delay: Option<Span>,
-    /// [default: text]
+    /// Log format [default: text]
     #[arg(long, env = "SKEIN_MASTER_LOG_FORMAT", value_enum)]
     log_format: Option<LogFormat>,
-    /// Begin a new, secured cluster with this master. Others join it: skein cluster join-token master
+    /// Bootstrap a new secured cluster with this master. To add more masters, use skein cluster join-token master
     #[arg(long, env = "SKEIN_MASTER_NEW", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), value_name = "BOOL")]
     new: Option<bool>,
-    /// Join the cluster that printed this: skein cluster join-token master
+    /// Join an existing cluster, using the value printed by skein cluster join-token master
     #[arg(long, env = "SKEIN_MASTER_JOIN", value_name = "TOKEN@HOST:PORT,...")]
     join: Option<String>,
-    /// File with the cluster key, the same on every master [default: cluster.key in the data folder, or the
-    /// systemd credential cluster.key]
+    /// Cluster key file, identical on every master [default: cluster.key in the data directory, or the systemd
+    /// credential cluster.key]
     #[arg(long, env = "SKEIN_MASTER_CLUSTER_KEY_FILE", value_name = "FILE")]
     cluster_key_file: Option<PathBuf>,
-    /// Address of this machine: the API listens there on port 7070, and for the other masters on port 7071
+    /// Address of this machine; the master listens on port 7070 for the API and on port 7071 for other masters
     #[arg(long, env = "SKEIN_MASTER_ADDRESS", value_name = "ADDRESS")]
     address: Option<String>,
-    /// Further host names and addresses at which clients reach the API; they go into its certificate
+    /// Additional hostnames and IP addresses to include in the API's TLS certificate
     #[arg(long, env = "SKEIN_MASTER_API_NAMES", value_name = "NAME,...")]
     api_names: Option<String>,
-    /// This master's own socket, through which root needs no login [default: /run/skein/NAME.sock in a secured
-    /// cluster]
+    /// Local socket that root can use without logging in [default: /run/skein/NAME.sock in a secured cluster]
     #[arg(long, env = "SKEIN_MASTER_SOCKET", value_name = "FILE")]
     socket: Option<PathBuf>,
-    /// Allow addresses other than loopback, although nothing is encrypted.
+    /// Allow non-loopback addresses even though traffic is not encrypted.
     #[arg(long, env = "SKEIN_MASTER_INSECURE", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), value_name = "BOOL")]
     insecure: Option<bool>,
 }

@@ -29,14 +29,14 @@ use skein_common::Timestamp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
-    /// A table for people
+    /// Human-readable table
     #[default]
     Table,
-    /// A table with more columns
+    /// Table with additional columns
     Wide,
     /// JSON, with the field names of the API
     Json,
-    /// The same as YAML
+    /// YAML, with the same fields as JSON
     Yaml,
     /// One name per line, for scripts
     Name,

@@ -16,7 +16,7 @@ use skein_proto::{
 use super::each;
 use crate::{app::App, failure::Failure, files};
 
-/// List alerts, and manage their rules, receivers and silences
+/// List alerts and manage alert rules, receivers and silences
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
@@ -28,7 +28,7 @@ pub enum Command {
     Silence(SilenceCommand),
 }
 
-/// List alerts: pending, firing, and recently resolved
+/// List pending, firing and recently resolved alerts
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "list",
@@ -40,41 +40,41 @@ Examples:
   skein alert ls -o json"
 )]
 pub struct LsArgs {
-    /// Only alerts whose labels match: name=value, name!=value, name=~"pattern", name!~"pattern"
+    /// Filter by label: name=value, name!=value, name=~"pattern", name!~"pattern"
     #[arg(value_name = "MATCHER")]
     pub matchers: Vec<String>,
-    /// Only firing alerts that are neither silenced nor inhibited
+    /// Show only firing alerts that are neither silenced nor inhibited
     #[arg(long)]
     pub firing: bool,
 }
 
-/// List the active alert rules, with those of the default pack, and the receivers
+/// List the active alert rules, including the default rules, and the receivers
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein alert rules
-  skein alert rules -o wide       also shows the expressions
+  skein alert rules -o wide       also show the expressions
   skein alert rules NodeDown -o yaml")]
 pub struct RulesArgs {
-    /// Only these rules
+    /// Show only these rules
     #[arg(value_name = "RULE")]
     pub rules: Vec<String>,
 }
 
-/// Replace the alert rules, routes, receivers and inhibitions with those of a file
+/// Replace the alert rules, routes, receivers and inhibitions from a file
 ///
-/// If the file has an error, skein names its line and changes nothing.
+/// If the file contains an error, skein reports the line and changes nothing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein alert apply -f alerts.yaml
   skein alert apply -f alerts.yaml --dry-run
-  skein alert config > alerts.yaml       save the present configuration as such a file")]
+  skein alert config > alerts.yaml       export the current configuration")]
 pub struct ApplyArgs {
-    /// File with the configuration, - for standard input
+    /// Configuration file, or - for standard input
     #[arg(long, short, value_name = "FILE")]
     pub file: PathBuf,
-    /// Check the file, and change nothing
+    /// Validate the file without applying it
     #[arg(long)]
     pub dry_run: bool,
     /// Fail if the configuration has changed since this etag was printed
@@ -82,16 +82,16 @@ pub struct ApplyArgs {
     pub etag: String,
 }
 
-/// Print the alert configuration as a file for skein alert apply
+/// Print the alert configuration in the format that skein alert apply reads
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein alert config > alerts.yaml")]
 pub struct ConfigArgs {}
 
-/// Send a test alert to receivers, and show whether it was delivered
+/// Send a test alert to receivers and report whether it was delivered
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein alert test pager")]
 pub struct TestArgs {
-    /// Names of receivers
+    /// Receiver names
     #[arg(required = true)]
     pub receivers: Vec<String>,
 }
@@ -104,25 +104,26 @@ pub enum SilenceCommand {
     Expire(SilenceExpireArgs),
 }
 
-/// Send no notifications for alerts whose labels match all of these
+/// Suppress notifications for alerts that match all the given matchers
 ///
-/// Silenced alerts are still evaluated and listed. Receivers that were notified of an alert still learn when it is resolved.
+/// Silenced alerts are still evaluated and listed. Receivers that were already notified of an alert are still notified
+/// when it resolves.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein alert silence add node=n3 --for 2h --comment 'new disks'
   skein alert silence add alertname=ServiceBelowDesired 'service=~\"shop_.*\"' --for 30m")]
 pub struct SilenceAddArgs {
-    /// name=value, name!=value, name=~"pattern", name!~"pattern"
+    /// Label matcher: name=value, name!=value, name=~"pattern", name!~"pattern"
     #[arg(required = true, value_name = "MATCHER")]
     pub matchers: Vec<String>,
     /// Duration of the silence
     #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub lasts: Duration,
-    /// Reason, shown in lists
+    /// Reason for the silence, shown in lists
     #[arg(long, default_value = "", hide_default_value = true)]
     pub comment: String,
-    /// Author, shown in lists [default: the user name]
+    /// Author of the silence, shown in lists [default: your username]
     #[arg(long, env = "USER", default_value = "", hide_default_value = true, hide_env_values = true)]
     pub author: String,
 }
@@ -131,16 +132,16 @@ pub struct SilenceAddArgs {
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Example:\n  skein alert silence ls")]
 pub struct SilenceLsArgs {
-    /// Only silences that are active or begin later
+    /// Show only active and upcoming silences
     #[arg(long)]
     pub active: bool,
 }
 
-/// End silences now
+/// Expire silences immediately
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein alert silence expire 0a1b2c3d4e5f6")]
 pub struct SilenceExpireArgs {
-    /// Ids of silences
+    /// Silence IDs
     #[arg(required = true)]
     pub silences: Vec<String>,
 }

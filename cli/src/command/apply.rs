@@ -27,29 +27,30 @@ use crate::{
 
 const DEPENDENCIES: &str = "spec.depends_on";
 
-/// Create or update the services of a Compose file
+/// Create or update services from a Compose file
 ///
-/// skein reads the file as `docker stack deploy` does. Services are named STACK_SERVICE. The name of the stack is --name,
-/// else `name:` in the file, else the name of its folder. Services that have not changed keep running.
+/// skein reads the file the same way as `docker stack deploy`. Services are named STACK_SERVICE. The stack name is
+/// taken from --name, then from `name:` in the file, then from the name of the file's directory. Unchanged services
+/// keep running.
 ///
-/// The services are set to what the file says, also where skein service scale, skein service update or skein job suspend
-/// have changed them; the output names the number of instances and schedules that this changes.
+/// The file overrides changes made with skein service scale, skein service update or skein job suspend; the output
+/// lists the replica counts and schedules that are affected.
 ///
-/// Variables come from the shell, then from a `.env` file beside the first Compose file. (`docker stack deploy` does not
-/// read `.env`.)
+/// Variables are read from the shell environment, then from a `.env` file in the same directory as the first Compose
+/// file. (`docker stack deploy` does not read `.env`.)
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein apply -f compose.yaml                    deploy, and wait until everything runs
+  skein apply -f compose.yaml                    deploy and wait until all services are running
   skein apply -f compose.yaml --dry-run          show which services would change
-  skein apply -f compose.yaml --prune            also remove services that the file no longer has
-  skein apply -f compose.yaml --plan-etag ETAG   only if nothing has changed since skein plan
+  skein apply -f compose.yaml --prune            also remove services that are no longer in the file
+  skein apply -f compose.yaml --plan-etag ETAG   apply only if nothing has changed since skein plan
   cat compose.yaml | skein apply -f - --name shop")]
 pub struct Args {
-    /// Compose file, - for standard input; later files override earlier ones
+    /// Compose file, or - for standard input; later files override earlier ones
     #[arg(long, short, value_name = "FILE", required = true)]
     pub file: Vec<PathBuf>,
-    /// Name of the stack
+    /// Stack name
     #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
     pub name: Option<String>,
     #[command(flatten)]
@@ -58,13 +59,13 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Remove services of the stack that the file does not have
+    /// Remove services of the stack that are no longer in the file
     #[arg(long)]
     pub prune: bool,
-    /// Only show what would change
+    /// Show what would change without applying it
     #[arg(long)]
     pub dry_run: bool,
-    /// Fail if the services have changed since skein plan printed this value
+    /// Fail if the services have changed since skein plan printed this etag
     #[arg(long, value_name = "ETAG", default_value = "", hide_default_value = true)]
     pub plan_etag: String,
     #[command(flatten)]

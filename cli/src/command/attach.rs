@@ -11,21 +11,21 @@ use super::{
 };
 use crate::{app::App, completion, failure::Failure};
 
-/// Connect to the main process of a container
+/// Attach to the main process of a container
 ///
-/// Shows what the process writes from now on. If the service has stdin_open, your input goes to the process. With tty,
-/// Ctrl-P Ctrl-Q detaches, and Ctrl-C goes to the process. Without tty, Ctrl-C detaches. The exit code is that of the
-/// process if it ends.
+/// Streams new output from the process. If the service sets stdin_open, your input is forwarded to the process. With
+/// tty, Ctrl-P Ctrl-Q detaches and Ctrl-C is sent to the process. Without tty, Ctrl-C detaches. If the process exits,
+/// skein exits with the same code.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   skein attach shop_console.1
 See also: skein exec -it shop_console.1 -- sh")]
 pub struct Args {
-    /// Name or id of an instance (shop_web.3), or of a service, which means its first running instance
+    /// Name or ID of an instance (shop_web.3), or of a service to use its first running instance
     #[arg(value_name = "INSTANCE|SERVICE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
-    /// Only show the output
+    /// Do not attach standard input
     #[arg(long)]
     pub no_stdin: bool,
 }

@@ -21,10 +21,10 @@ use crate::{
 
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// Show the decisions of the autoscaler
+/// Show autoscaler decisions
 ///
-/// A service has an autoscale policy if its Compose file sets x-skein.autoscale. The masters decide every five seconds how
-/// many instances it should have.
+/// A service has an autoscale policy if its Compose file sets x-skein.autoscale. The masters recalculate its desired
+/// number of instances every five seconds.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Status(StatusArgs),
@@ -32,17 +32,17 @@ pub enum Command {
     Explain(ExplainArgs),
 }
 
-/// Show services with an autoscale policy; for a single service also a chart of the last minutes
+/// Show services with an autoscale policy; for a single service, also chart the last few minutes
 ///
-/// The chart has one column per minute. The bar is the number of instances that the load needed, the line is the number
-/// that the autoscaler chose.
+/// The chart has one column per minute. Bars show the number of instances that the load required, and the line shows
+/// the number that the autoscaler chose.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "ls",
     after_help = "Examples:\n  skein autoscale status\n  skein autoscale status shop_web --watch"
 )]
 pub struct StatusArgs {
-    /// Only this service, by name or id
+    /// Show only this service (name or ID)
     #[arg(
         value_name = "SERVICE",
         default_value = "",
@@ -54,27 +54,27 @@ pub struct StatusArgs {
     repeat: super::top::Repeat,
 }
 
-/// List the decisions about a service, latest first, with a chart of its load in the last day
+/// List the scaling decisions for a service, latest first, and chart its load over the last day
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein autoscale history shop_web\n  skein autoscale history shop_web -o json"
 )]
 pub struct HistoryArgs {
-    /// Name or id of a service with an autoscale policy
+    /// Name or ID of a service with an autoscale policy
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     service: String,
 }
 
-/// Explain why a service has its present number of instances, and what would change it
+/// Explain a service's current number of instances and what would change it
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein autoscale explain shop_web\n  skein autoscale explain shop_web --last-change"
 )]
 pub struct ExplainArgs {
-    /// Name or id of a service with an autoscale policy
+    /// Name or ID of a service with an autoscale policy
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     service: String,
-    /// Explain the last decision that changed the number, instead of the present one
+    /// Explain the last decision that scaled the service instead of the current decision
     #[arg(long)]
     last_change: bool,
 }

@@ -23,9 +23,10 @@ use crate::{app::App, failure::Failure};
 /// Violated rules that are shown; the first ones tell enough.
 const SHOWN_RULES: usize = 10;
 
-/// Save the cluster's state to files, and check them
+/// Save, verify and list backups of the cluster state
 ///
-/// The state consists of services, nodes, configs, secrets, users and settings. docs/backup.md shows how to restore it.
+/// The state consists of services, nodes, configs, secrets, users and settings. See docs/backup.md for how to restore
+/// it.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Save(SaveArgs),
@@ -33,40 +34,40 @@ pub enum Command {
     Ls(LsArgs),
 }
 
-/// Save the cluster's state to a file
+/// Save the cluster state to a file
 ///
-/// The file is encrypted if the cluster has a cluster key. Keep a copy of that key elsewhere: without it the backup cannot be
-/// restored. Volumes of containers are not part of the backup.
+/// The file is encrypted if the cluster has a cluster key. Keep a copy of the key in a separate location, because the
+/// backup cannot be restored without it. Container volumes are not included.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein backup save cluster.backup
-  skein backup save cluster.backup --stale   without a leader, from any master that still runs")]
+  skein backup save cluster.backup --stale   save from any running master, even without a leader")]
 pub struct SaveArgs {
-    /// File to write; an older one is replaced when the new one is complete
+    /// Output file; an existing file is replaced only once the new backup is complete
     pub file: PathBuf,
 }
 
-/// Check that a backup is complete and can be restored, and show what is in it
+/// Verify that a backup is complete and restorable, and show its contents
 ///
-/// An encrypted backup is opened with the cluster key in a file, or else by a master of the same cluster.
+/// An encrypted backup is decrypted with the key from --cluster-key-file, or otherwise by a master of the same cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein backup verify cluster.backup
-  skein backup verify cluster.backup --cluster-key-file cluster.key   without a master")]
+  skein backup verify cluster.backup --cluster-key-file cluster.key   verify without a master")]
 pub struct VerifyArgs {
-    /// File that skein backup save or a master wrote
+    /// Backup file written by skein backup save or by a master
     pub file: PathBuf,
-    /// File with the cluster key
+    /// File containing the cluster key
     #[arg(long, value_name = "FILE")]
     pub cluster_key_file: Option<PathBuf>,
 }
 
-/// List the backups that the leader makes by schedule
+/// List the leader's scheduled backups
 ///
-/// With --stale the asked master lists those in its own folder. Each week the leader tests whether the newest backup can
-/// be restored.
+/// With --stale, the master that receives the request lists its own backup directory. Once a week, the leader verifies
+/// that the latest backup can be restored.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Example:\n  skein backup ls")]
 pub struct LsArgs {}

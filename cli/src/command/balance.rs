@@ -1,4 +1,4 @@
-//! `skein balance`: shows how requests are distributed over instances, and why an instance receives none.
+//! `skein balance`: shows how requests are distributed across instances, and why an instance receives none.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::{
     live::{self, Source},
 };
 
-/// Show how the load balancers distribute requests over the instances of services
+/// Show how the load balancers distribute requests across service instances
 ///
-/// SHARE is the intended part of the requests, and RECEIVED the measured part. P50, P95 and P99 are latencies until the
-/// beginning of the response, or, in mode tcp, until the connection is open. EXCLUDED says why an instance receives no
-/// requests, or none from some nodes.
+/// SHARE is the intended share of requests, and RECEIVED is the measured share. P50, P95 and P99 are latency
+/// percentiles: the time to the start of the response or, in tcp mode, the time to connect. EXCLUDED shows why an
+/// instance receives no requests from some or all nodes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein balance                         show all services with ports
   skein balance shop_web --watch
-  skein balance shop_web --by-node      show the load balancer of each node separately
-  skein balance shop_web -o json        also shows kinds of errors, bytes and retries")]
+  skein balance shop_web --by-node      show each node's load balancer separately
+  skein balance shop_web -o json        also show error types, bytes and retries")]
 pub struct Args {
-    /// Only this service, by name or id
+    /// Show only this service (name or ID)
     #[arg(
         value_name = "SERVICE",
         default_value = "",
@@ -36,10 +36,10 @@ pub struct Args {
         add = ArgValueCompleter::new(completion::services)
     )]
     service: String,
-    /// Show the load balancer of each node separately, instead of their sum
+    /// Show each node's load balancer separately instead of the total
     #[arg(long)]
     by_node: bool,
-    /// Length of the measured period before now, at most 60s
+    /// Measurement window, ending now; at most 60s
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     window: Duration,
     #[command(flatten)]

@@ -20,7 +20,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Why other masters do not answer root, who needs no login for the socket of this one.
 const NEEDS_LOGIN: &str = "it answers only after skein login";
 
-/// Manage the masters and the settings of the cluster
+/// Manage masters and cluster settings
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Status(StatusArgs),
@@ -37,14 +37,14 @@ pub enum Command {
     Config(config::Args),
 }
 
-/// Show the masters: which one is the leader, and which are behind or do not answer
+/// Show the masters, the leader, and any masters that are lagging or unreachable
 ///
-/// skein asks each master directly, so the command also works without a leader.
+/// skein queries each master directly, so this command works even without a leader.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein cluster status\n  skein cluster status -o json")]
 pub struct StatusArgs {}
 
-/// Print the certificate with which other programs know the masters
+/// Print the CA certificate that clients use to verify the masters
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -54,8 +54,8 @@ pub struct CaArgs {}
 
 /// Add a master to the cluster
 ///
-/// First start the new master without --initial-masters. It receives the log as a learner, and votes once it has caught
-/// up.
+/// Start the new master without --initial-masters first. It replicates the log as a learner and is promoted to a voter
+/// once it has caught up.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -63,10 +63,10 @@ Example:
 pub struct AddArgs {
     /// Name that the master was started with
     pub name: String,
-    /// Address of its API
+    /// API address of the new master
     #[arg(long, value_name = "HOST:PORT")]
     pub api_address: String,
-    /// Address that the other masters reach it at
+    /// Address at which the other masters can reach it
     #[arg(long, value_name = "HOST:PORT")]
     pub cluster_address: String,
 }
@@ -80,11 +80,11 @@ pub struct RemoveArgs {
     pub name: String,
 }
 
-/// Make another master the leader
+/// Transfer leadership to another master
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein cluster transfer-leadership           to the most up-to-date master
+  skein cluster transfer-leadership           transfer to the most up-to-date master
   skein cluster transfer-leadership m2")]
 pub struct TransferArgs {
     /// Name of the new leader [default: the most up-to-date master]

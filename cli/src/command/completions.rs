@@ -2,10 +2,10 @@
 
 use crate::{completion, failure::Failure, terminal::Terminal};
 
-/// Print a script that makes a shell complete skein's commands, options and names
+/// Generate a shell completion script
 ///
-/// With bash, zsh and fish the names of services, nodes, stacks, configs, pools, jobs and instances are completed too;
-/// skein asks the cluster for them.
+/// The script completes commands and options. In bash, zsh and fish, it also queries the cluster to complete the names
+/// of services, nodes, stacks, configs, pools, jobs and instances.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -13,7 +13,7 @@ Examples:
   skein completions zsh > \"${fpath[1]}/_skein\"
   skein completions fish > ~/.config/fish/completions/skein.fish")]
 pub struct Args {
-    /// The shell
+    /// Shell to generate the script for
     pub shell: clap_complete::Shell,
 }
 

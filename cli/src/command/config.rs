@@ -11,7 +11,7 @@ use skein_proto::v1::{self, Config};
 use super::each;
 use crate::{app::App, completion, failure::Failure, files};
 
-/// Manage configs: files that services mount
+/// Manage configs (files that services mount)
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
@@ -25,25 +25,25 @@ pub enum Command {
 #[command(visible_alias = "list", after_help = "Example:\n  skein config ls")]
 pub struct LsArgs {}
 
-/// Show a config: its fields, the services that use it, and its content
+/// Show a config's details, its content and the services that use it
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein config inspect app.conf
   skein config inspect app.conf --content > app.conf")]
 pub struct InspectArgs {
-    /// Name or id of a config
+    /// Name or ID of a config
     #[arg(add = ArgValueCompleter::new(completion::configs))]
     pub config: String,
-    /// Print only the content, unchanged
+    /// Print only the raw content
     #[arg(long)]
     pub content: bool,
 }
 
 /// Create a config
 ///
-/// The content of a config cannot be changed: create another config and change the services that use it. skein apply does
-/// that for the configs of a Compose file.
+/// Configs are immutable. To change one, create a new config and update the services that use it. skein apply does this
+/// automatically for configs defined in a Compose file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -53,18 +53,18 @@ Examples:
 pub struct CreateArgs {
     /// Name of the config, unique in the cluster
     pub name: String,
-    /// File with the content, - for standard input; at most 1000 KiB
+    /// File to read the content from, or - for standard input; at most 1000 KiB
     pub file: PathBuf,
-    /// Label of the config; can be repeated
+    /// Set a label on the config; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
 }
 
-/// Remove configs that no service uses
+/// Remove configs that are not in use
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "remove", after_help = "Example:\n  skein config rm app.conf")]
 pub struct RmArgs {
-    /// Names or ids of configs
+    /// Names or IDs of configs
     #[arg(required = true, add = ArgValueCompleter::new(completion::configs))]
     pub configs: Vec<String>,
 }

@@ -7,11 +7,11 @@ use skein_output::Format;
 
 use crate::{completion, contexts, failure::Failure, target, terminal::Terminal};
 
-/// Name clusters, and choose the one that skein uses
+/// Manage contexts (named clusters) and switch between them
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
-    /// Make a context the current one
+    /// Set the current context
     Use(UseArgs),
     Add(AddArgs),
     /// Remove a context
@@ -24,7 +24,7 @@ pub enum Command {
 #[command(visible_alias = "list", after_help = "Example:\n  skein context ls")]
 pub struct LsArgs {}
 
-/// Make a context the current one, or remove it
+/// Select or remove a context
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein context use prod\n  skein context rm prod")]
 pub struct UseArgs {
@@ -33,16 +33,16 @@ pub struct UseArgs {
     pub name: String,
 }
 
-/// Add a context: a name for the masters of a cluster
+/// Add a context (a name for a cluster's master addresses)
 ///
-/// For a cluster with users, skein login adds it.
-/// The first context becomes the current one.
+/// For a cluster with users, skein login adds the context for you. The first context that you add becomes the current
+/// context.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein context add prod m1.example:7070,m2.example:7070,m3.example:7070")]
 pub struct AddArgs {
     /// Name of the context
     pub name: String,
-    /// Addresses of its masters
+    /// Master addresses
     #[arg(required = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub masters: Vec<String>,
 }

@@ -22,22 +22,23 @@ use tokio::{
 use super::container_stream::ContainerStream;
 use crate::{app::App, failure::Failure};
 
-/// Copy files or folders between a container and this machine
+/// Copy files or directories between a container and this machine
 ///
-/// The rules are those of docker cp. If the destination is an existing folder, the copy is put into it. A source that ends
-/// with /. stands for the content of a folder. - reads or writes a tar archive on standard input or output.
+/// Follows the same rules as docker cp. If the destination is an existing directory, the source is copied into it. A
+/// source that ends with /. copies the contents of the directory. Use - to read a tar archive from standard input or
+/// write one to standard output.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein cp shop_web.3:/var/log/nginx ./logs     copy a folder out of a container
-  skein cp ./index.html shop_web:/srv/          copy a file into a folder of the first running instance
-  skein cp ./site/. shop_web:/srv               copy the content of a folder
+  skein cp shop_web.3:/var/log/nginx ./logs     copy a directory out of a container
+  skein cp ./index.html shop_web:/srv/          copy a file to the first running instance
+  skein cp ./site/. shop_web:/srv               copy the contents of a directory
   skein cp shop_db:/etc/passwd - | tar -x")]
 pub struct Args {
-    /// INSTANCE:PATH, SERVICE:PATH (its first running instance), a path on this machine, or -
+    /// INSTANCE:PATH, SERVICE:PATH (uses the first running instance), a local path, or -
     #[arg(value_name = "SOURCE")]
     pub source: String,
-    /// Where to copy it, in the same form
+    /// Destination, in the same format as SOURCE
     #[arg(value_name = "DESTINATION")]
     pub destination: String,
 }

@@ -11,19 +11,19 @@ use crate::{
     watch::{Events, News, Watch},
 };
 
-/// Show the events of the cluster, newest last
+/// Show cluster events, oldest first
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein events                          show the last 50 events
-  skein events -w                       also show new events as they happen
-  skein events --subject shop_web       show the events of a service and its instances
+  skein events -w                       stream new events as they occur
+  skein events --subject shop_web       show events for a service and its instances
   skein events -n 1000 -o json")]
 pub struct Args {
-    /// Also show new events as they happen
+    /// Stream new events as they occur
     #[arg(long, short)]
     pub watch: bool,
-    /// Only events of this service (with its instances), instance or node, by name or id
+    /// Show only events for this service (including its instances), instance or node, by name or ID
     #[arg(
         long,
         short,

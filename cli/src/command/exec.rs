@@ -33,34 +33,34 @@ const SHOWN_WITHIN: Duration = Duration::from_secs(60);
 /// Run a command in a running container
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The exit code is that of the command. If skein itself fails, it ends with 1, 64 or 69 and a message on standard error.
-If skein ends first, the command is ended too.
+skein exits with the command's exit code. If skein itself fails, it prints an error and exits with 1, 64 or 69.
+If skein exits first, the command is terminated.
 
 Examples:
-  skein exec -it shop_web -- sh                 open a shell in one of its instances
-  skein exec shop_web.3 -- env                  run a command in this instance
+  skein exec -it shop_web -- sh                 open a shell in an instance of the service
+  skein exec shop_web.3 -- env                  run a command in a specific instance
   skein exec -i shop_db -- psql -U shop < dump.sql
   skein exec -u root -w /srv -e DEBUG=1 shop_web -- ls -l")]
 pub struct Args {
-    /// Name or id of an instance (shop_web.3), or of a service, which means its first running instance
+    /// Name or ID of an instance (shop_web.3), or of a service to use its first running instance
     #[arg(value_name = "INSTANCE|SERVICE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
-    /// Program and its arguments, which no shell interprets
+    /// Command and arguments; not interpreted by a shell
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     pub command: Vec<String>,
-    /// Connect standard input to the command
+    /// Attach standard input to the command
     #[arg(long, short)]
     pub interactive: bool,
-    /// Allocate a terminal for the command
+    /// Allocate a pseudo-terminal
     #[arg(long, short)]
     pub tty: bool,
-    /// Run as another user: NAME, UID, or either with :GROUP
+    /// User to run as: NAME or UID, optionally followed by :GROUP
     #[arg(long, short, value_name = "USER")]
     pub user: Option<String>,
-    /// Run in this folder of the container
-    #[arg(long, short, value_name = "FOLDER")]
+    /// Working directory inside the container
+    #[arg(long, short, value_name = "DIR")]
     pub workdir: Option<String>,
-    /// Set an environment variable; without =VALUE it gets the value that it has here
+    /// Set an environment variable; without =VALUE, the value is taken from the local environment
     #[arg(long, short, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
 }

@@ -8,25 +8,26 @@ use skein_proto::v1::{ExplainResponse, Strategy};
 
 use crate::{app::App, completion, failure::Failure};
 
-/// Explain decisions of the scheduler
+/// Explain scheduler decisions
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Instance(Args),
 }
 
-/// Show which nodes could run an instance, why the others cannot, and how the best ones score
+/// Show which nodes can run an instance, why the others cannot, and how the best ones score
 ///
-/// This is how the scheduler would place the instance now. It compares nodes by recent failures of this instance, then by
-/// score (placement preferences, then free resources), then by whether they have the image, by their measured usage and
-/// by their number of instances. The priority decides only which instance is placed first, not the node.
+/// The output shows how the scheduler would place the instance now. Nodes are ranked by recent failures of this
+/// instance, then by score (placement preferences, then free resources), then by whether they already have the image,
+/// by measured usage and by instance count. Priority affects only the order in which instances are placed, not the
+/// choice of node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein explain instance shop_web.3\n  \
                         skein explain instance 0c5jk3w2m8q4v --nodes 20 -o json")]
 pub struct Args {
-    /// Name (shop_web.3) or id of an instance
+    /// Name (shop_web.3) or ID of an instance
     #[arg(value_name = "INSTANCE", add = ArgValueCompleter::new(completion::instances))]
     instance: String,
-    /// Number of the best nodes to show
+    /// Number of top-ranked nodes to show
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     nodes: u32,
 }

@@ -22,14 +22,14 @@ pub enum Command {
     Events(EventsArgs),
 }
 
-/// List instances of all services
+/// List the instances of all services
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "list",
     after_help = "Examples:\n  skein instance ls\n  skein instance ls --node n1 --watch"
 )]
 pub struct LsArgs {
-    /// Only on this node
+    /// Show only instances on this node
     #[arg(
         long,
         value_name = "NODE",
@@ -38,7 +38,7 @@ pub struct LsArgs {
         add = ArgValueCompleter::new(completion::nodes)
     )]
     pub node: String,
-    /// Only of this service
+    /// Show only instances of this service
     #[arg(
         long,
         value_name = "SERVICE",
@@ -47,29 +47,29 @@ pub struct LsArgs {
         add = ArgValueCompleter::new(completion::services)
     )]
     pub service: String,
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
 
-/// Show every field of an instance
+/// Show detailed information about an instance
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein instance inspect shop_web.3")]
 pub struct OneArgs {
-    /// Name (shop_web.3) or id of an instance
+    /// Name (shop_web.3) or ID of an instance
     #[arg(add = ArgValueCompleter::new(completion::instances))]
     pub instance: String,
 }
 
-/// Show the history of an instance: each change of its phase, with the cause
+/// Show the phase transitions of an instance and their causes
 ///
-/// The cluster keeps the last 16 changes of each instance.
+/// The cluster keeps the last 16 transitions of each instance.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein instance events shop_web.3\n  skein instance events shop_web.3 -o wide"
 )]
 pub struct EventsArgs {
-    /// Name (shop_web.3) or id of an instance
+    /// Name (shop_web.3) or ID of an instance
     #[arg(add = ArgValueCompleter::new(completion::instances))]
     pub instance: String,
 }

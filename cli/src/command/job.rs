@@ -21,10 +21,11 @@ use crate::{
     progress::{self, Goal, WaitArgs},
 };
 
-/// List jobs, run them now, suspend and resume their schedules
+/// List and run jobs, and suspend or resume their schedules
 ///
-/// A job is a service with deploy.mode replicated-job or global-job. A job with x-skein.schedule has no instances of
-/// its own: each due time creates a run, a service named JOB-TIME, which all commands for services accept.
+/// A job is a service whose deploy.mode is replicated-job or global-job. A job with x-skein.schedule has no instances
+/// of its own. Instead, a run is created at each scheduled time: a service named JOB-TIME that works with all service
+/// commands.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
@@ -34,23 +35,23 @@ pub enum Command {
     Resume(ResumeArgs),
 }
 
-/// List jobs with their schedule, their next run and the result of the last one
+/// List jobs with their schedule, next run and last result
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Examples:\n  skein job ls\n  skein job ls -o wide")]
 pub struct LsArgs {
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
 
-/// Run a job now, and wait until it has completed
+/// Run a job now and wait for it to complete
 ///
-/// A scheduled job gets an additional run, even while another one is in progress. Any other job starts again, which is
-/// possible only after it has ended.
+/// For a scheduled job, this starts an additional run, even if another run is in progress. Any other job is rerun,
+/// which is possible only after it has finished.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein job run shop_backup\n  skein job run shop_backup --detach")]
 pub struct RunArgs {
-    /// Name or id of a job
+    /// Name or ID of a job
     #[arg(value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
     pub job: String,
     #[command(flatten)]
@@ -59,40 +60,40 @@ pub struct RunArgs {
 
 /// List the runs of a job, latest first
 ///
-/// The last three completed runs and the last failed one are kept, unless the schedule says otherwise.
+/// The last three completed runs and the last failed run are kept, unless the schedule sets different limits.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "runs",
     after_help = "\
 Examples:
   skein job history shop_backup
-  skein logs shop_backup-20261123t2115      show the output of one run"
+  skein logs shop_backup-20261123t2115      show the logs of one run"
 )]
 pub struct HistoryArgs {
-    /// Name or id of a job
+    /// Name or ID of a job
     #[arg(value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
     pub job: String,
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
 
-/// Suspend the schedules of jobs
+/// Suspend job schedules
 ///
-/// Runs in progress continue. Runs that were due while the schedule was suspended are not made up for.
+/// Runs in progress continue. Runs that fall due while the schedule is suspended are skipped.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein job suspend shop_backup")]
 pub struct SuspendArgs {
-    /// Names or ids of jobs
+    /// Names or IDs of jobs
     #[arg(required = true, value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
     pub jobs: Vec<String>,
 }
 
-/// Resume the schedules of jobs, from the next due time
+/// Resume job schedules from the next scheduled time
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein job resume shop_backup")]
 pub struct ResumeArgs {
-    /// Names or ids of jobs
+    /// Names or IDs of jobs
     #[arg(required = true, value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
     pub jobs: Vec<String>,
 }

@@ -21,27 +21,27 @@ use crate::{
 
 /// Log in to a cluster
 ///
-/// An admin gets the line for this command from skein user add or skein user login. It works once. skein stores the login in
-/// a context (see skein context), and makes it the current one.
+/// An admin generates the full login command with skein user add or skein user login. It can be used only once. skein
+/// stores the credentials in a context (see skein context) and makes it the current context.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein login skl_...@10.0.0.1:7070
   skein login skl_...@10.0.0.1:7070,10.0.0.2:7070 --context prod")]
 pub struct LoginArgs {
-    /// Login token and addresses of masters
+    /// Login token and master addresses
     #[arg(value_name = "TOKEN@HOST:PORT,...")]
     pub token: String,
 }
 
-/// Delete the login of a context from this machine
+/// Remove a context's credentials from this machine
 ///
-/// The token itself stays valid until an admin ends it with skein token rm.
+/// The token remains valid until an admin revokes it with skein token rm.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein logout\n  skein logout --context prod")]
 pub struct LogoutArgs {}
 
-/// Show the user that you are logged in as, and what it may do
+/// Show the current user and their permissions
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein whoami")]
 pub struct WhoamiArgs {}

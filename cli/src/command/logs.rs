@@ -17,40 +17,41 @@ use self::reader::Reader;
 use super::job::order_of_runs;
 use crate::{app::App, completion, failure::Failure};
 
-/// Show the output of the containers of a service or of one instance
+/// Show the container logs of a service or an instance
 ///
-/// Lines of several instances are ordered by time. Each begins with its instance and the attempt, which counts the
-/// containers of the instance: `shop_web.3 #2 |`. Lines from standard error have ! instead of |.
+/// Lines from multiple instances are merged in time order. Each line is prefixed with the instance name and the attempt
+/// number, which increases with each new container of the instance: `shop_web.3 #2 |`. Lines from standard error use !
+/// instead of |.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein logs shop_web                    show all output that is kept
-  skein logs -f shop_web                 also show new lines as they are written
+  skein logs shop_web                    show all retained logs
+  skein logs -f shop_web                 follow log output
   skein logs shop_web.3 --tail 20        show the last 20 lines of one instance
   skein logs shop_web --since 10m
-  skein logs -p shop_web                 show the output before restarts, and of replaced instances
+  skein logs -p shop_web                 show logs of restarted and replaced containers
   skein logs shop_backup                 show the latest run of a scheduled job
   skein logs shop_backup-20261123t2115   show another run (see skein job history shop_backup)")]
 pub struct Args {
-    /// Name or id of a service, or of one instance (shop_web.3)
+    /// Name or ID of a service or an instance (shop_web.3)
     #[arg(value_name = "SERVICE|INSTANCE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
-    /// Also show new lines as they are written
+    /// Follow log output
     #[arg(long, short)]
     pub follow: bool,
-    /// Show containers that have ended: the one before the last restart, and those of replaced instances
+    /// Show logs of exited containers: the one before the last restart, and those of replaced instances
     #[arg(long, short, conflicts_with = "follow")]
     pub previous: bool,
-    /// Show only the last lines of each instance
+    /// Number of lines to show from the end of each instance's log
     #[arg(long, short = 'n', value_name = "LINES")]
     pub tail: Option<u32>,
-    /// Show only lines since a duration ago (10m) or a time (2026-01-31T12:00:00Z)
+    /// Show only logs since a relative time (10m) or a timestamp (2026-01-31T12:00:00Z)
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     pub since: Option<SystemTime>,
-    /// Leave out the instance and the attempt before each line
+    /// Omit the instance name and attempt number from each line
     #[arg(long)]
     pub no_prefix: bool,
-    /// Show the time before each line
+    /// Show timestamps
     #[arg(long, short)]
     pub timestamps: bool,
 }

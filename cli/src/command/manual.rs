@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use crate::failure::Failure;
 
-/// Write a manual page for skein and for each of its commands into a folder
+/// Write man pages for skein and all its commands to a directory
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein manual /tmp/pages")]
 pub struct Args {
-    /// An existing folder
+    /// Output directory, which must exist
+    #[arg(value_name = "DIR")]
     pub folder: PathBuf,
 }
 

@@ -11,51 +11,51 @@ use skein_proto::v1::{MetricCurve, QueryMetricsResponse};
 
 use crate::{app::App, failure::Failure};
 
-/// Query the metrics of the last hour
+/// Query metrics from the last hour
 ///
-/// The leader records all metrics every 15 seconds. It keeps them in memory for an hour, those of single instances for 15
-/// minutes. A new leader has only the last 15 minutes of nodes and containers. To keep metrics longer, let Prometheus scrape
-/// /metrics of masters and agents.
+/// The leader samples all metrics every 15 seconds and keeps them in memory for one hour, or 15 minutes for
+/// per-instance metrics. A newly elected leader has only the last 15 minutes of node and container metrics. For longer
+/// retention, configure Prometheus to scrape /metrics on the masters and agents.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Query(QueryArgs),
     Ls(LsArgs),
 }
 
-/// Evaluate an expression now and over the last minutes
+/// Evaluate an expression now and over a recent time range
 ///
-/// Expressions are a subset of PromQL, the same as in alert rules: selectors such as skein_node_load1{node="n1"}, arithmetic,
-/// comparisons, sum/avg/min/max/count by (label), rate, increase, *_over_time and more (see docs/alert-reference.md). A single
-/// result is also drawn as a chart.
+/// Expressions use the same subset of PromQL as alert rules: selectors such as skein_node_load1{node="n1"}, arithmetic,
+/// comparisons, sum/avg/min/max/count by (label), rate, increase, *_over_time and more (see docs/alert-reference.md).
+/// If the result is a single series, it is also shown as a chart.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein metrics query skein_service_request_rate
-  skein metrics query 'skein_node_usage_ratio{resource=\"memory\"} > 0.8'       only nodes above 80 %
+  skein metrics query 'skein_node_usage_ratio{resource=\"memory\"} > 0.8'       show only nodes above 80%
   skein metrics query 'sum by (node) (skein_instance_cpu_used_cores)' --since 5m
   skein metrics query 'increase(skein_service_restarts_total{service=\"shop_web\"}[15m])' --since 1h
   skein metrics query 'skein_service_ready / skein_service_desired' -o json
-  skein metrics ls                                                             list the metrics")]
+  skein metrics ls                                                             list available metrics")]
 pub struct QueryArgs {
-    /// The expression; put it in single quotes, because shells interpret braces and parentheses
+    /// Expression to evaluate; use single quotes so that the shell does not interpret braces and parentheses
     #[arg(value_name = "EXPRESSION")]
     pub expression: String,
-    /// Length of the period before now, at most 1h
+    /// Time range, ending now; at most 1h
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = humantime::parse_duration)]
     pub since: Duration,
-    /// Time between two values, at least 15s [default: a sixtieth of the period]
+    /// Interval between data points, at least 15s [default: 1/60 of the time range]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub step: Option<Duration>,
 }
 
-/// List the metrics and their meaning
+/// List metrics and their descriptions
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "list",
-    after_help = "Examples:\n  skein metrics ls\n  skein metrics ls memory -o wide       also shows their labels"
+    after_help = "Examples:\n  skein metrics ls\n  skein metrics ls memory -o wide       also show their labels"
 )]
 pub struct LsArgs {
-    /// Only metrics with this word in their name or meaning
+    /// Show only metrics whose name or description contains this word
     #[arg(value_name = "WORD", default_value = "", hide_default_value = true)]
     pub word: String,
 }

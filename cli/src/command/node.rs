@@ -35,13 +35,13 @@ pub enum Command {
     after_help = "\
 Examples:
   skein node ls
-  skein node ls -o wide          also shows platform, versions and labels
+  skein node ls -o wide          also show platform, versions and labels
   skein node ls --watch
 
-CPU and MEMORY show what instances have reserved / what they can reserve."
+CPU and MEMORY show reserved / allocatable resources."
 )]
 pub struct LsArgs {
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
@@ -50,50 +50,50 @@ pub struct LsArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein node ps n1 --watch")]
 pub struct PsArgs {
-    /// Name or id of a node
+    /// Name or ID of a node
     #[arg(add = ArgValueCompleter::new(completion::nodes))]
     pub node: String,
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
 
-/// Show every field of nodes
+/// Show detailed information about nodes
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein node inspect n1 -o json")]
 pub struct NodesArgs {
-    /// Names or ids of nodes
+    /// Names or IDs of nodes
     #[arg(required = true, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
     pub nodes: Vec<String>,
 }
 
-/// Move all instances from nodes to other nodes, and place no new ones there
+/// Move all instances off nodes and stop placing new ones on them
 ///
-/// At most as many instances of a service are replaced at a time as its disruption limits allow. Jobs may finish.
-/// skein node activate ends the drain.
+/// Instances are replaced only as fast as each service's disruption limits allow. Jobs are allowed to finish. Use skein
+/// node activate to stop draining.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein node drain n2
-  skein node drain n2 --deadline 10m     after 10 minutes stop whatever is left, jobs included
-  skein node drain n2 --force            stop everything at once
+  skein node drain n2 --deadline 10m     stop remaining instances, including jobs, after 10 minutes
+  skein node drain n2 --force            stop all instances immediately
   skein node drain n2 --detach")]
 pub struct DrainArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// After this time stop what is left, without regard to disruption limits
+    /// Stop all remaining instances after this duration, ignoring disruption limits
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub deadline: Option<Duration>,
-    /// Stop everything at once, without regard to disruption limits
+    /// Stop all instances immediately, ignoring disruption limits
     #[arg(long, conflicts_with = "deadline")]
     pub force: bool,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// Allow new instances on nodes again, after drain or pause
+/// Make drained or paused nodes schedulable again
 ///
-/// Instances do not move back by themselves; skein rebalance moves them.
+/// Instances do not move back automatically; use skein rebalance to move them.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "uncordon", after_help = "Example:\n  skein node activate n2")]
 pub struct ActivateArgs {
@@ -101,7 +101,7 @@ pub struct ActivateArgs {
     pub nodes: NodesArgs,
 }
 
-/// Place no new instances on nodes; running ones stay
+/// Stop placing new instances on nodes; existing instances keep running
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "cordon", after_help = "Example:\n  skein node pause n2")]
 pub struct PauseArgs {
@@ -109,7 +109,7 @@ pub struct PauseArgs {
     pub nodes: NodesArgs,
 }
 
-/// Set or remove labels of a node, which placement constraints can refer to
+/// Set or remove node labels for use in placement constraints
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -118,7 +118,7 @@ Examples:
 
 In a Compose file: deploy.placement.constraints: [node.labels.zone == a]")]
 pub struct LabelArgs {
-    /// Name or id of a node
+    /// Name or ID of a node
     #[arg(add = ArgValueCompleter::new(completion::nodes))]
     pub node: String,
     /// KEY=VALUE sets a label, KEY- removes one
@@ -128,20 +128,20 @@ pub struct LabelArgs {
 
 /// Remove nodes from the cluster
 ///
-/// Refused while a node is up, holds instances, or has the only copy of a local volume, unless --force is given.
+/// Without --force, a node cannot be removed while it is up, has instances, or holds the only copy of a local volume.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "remove",
     after_help = "\
 Examples:
   skein node drain n2 && ssh n2 systemctl stop skein-agent && skein node rm n2
-  skein node rm n3 --force                 the machine is broken and will not return"
+  skein node rm n3 --force                 remove a node that has failed permanently"
 )]
 pub struct RmArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// Also remove nodes that are up, hold instances, or have the only copy of a local volume; instances are replaced on
-    /// other nodes without that data
+    /// Remove nodes even if they are up, have instances, or hold the only copy of a local volume; instances are
+    /// replaced on other nodes without that data
     #[arg(long)]
     pub force: bool,
 }

@@ -24,14 +24,14 @@ use crate::{
     failure::Failure,
 };
 
-/// Show what applying Compose files would change
+/// Preview the changes that applying Compose files would make
 ///
-/// The cluster validates every service and compares it with the present one, field by field. Its scheduler then says
-/// where new instances would run, which ones would be displaced, and which would stay pending and why. Nothing is changed.
-/// The content of secrets is not compared.
+/// The cluster validates each service and compares it field by field with the current one. The scheduler then reports
+/// where new instances would run, which instances would be preempted, and which would remain pending and why. Nothing
+/// is changed. Secret contents are not compared.
 ///
-/// Variables come from the shell, then from a `.env` file beside the first Compose file. (`docker stack deploy` does not
-/// read `.env`.)
+/// Variables are read from the shell environment, then from a `.env` file in the same directory as the first Compose
+/// file. (`docker stack deploy` does not read `.env`.)
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -39,18 +39,18 @@ Examples:
   skein plan -f compose.yaml -f production.yaml --name shop --prune
   skein plan -f compose.yaml -o json
 
-Exit codes: 0 nothing would change, 1 something would, 2 failed")]
+Exit codes: 0 no changes, 1 changes pending, 2 error")]
 pub struct Args {
-    /// Compose file, - for standard input; later files override earlier ones
+    /// Compose file, or - for standard input; later files override earlier ones
     #[arg(long, short, visible_short_alias = 'c', value_name = "FILE", required = true)]
     pub file: Vec<PathBuf>,
-    /// Name of the stack
+    /// Stack name
     #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
     pub name: Option<String>,
-    /// Also plan to remove services of the stack that the files do not have
+    /// Include the removal of services of the stack that are no longer in the files
     #[arg(long)]
     pub prune: bool,
-    /// Also list the services that would not change
+    /// Also list unchanged services
     #[arg(long, short)]
     pub all: bool,
 }

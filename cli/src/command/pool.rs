@@ -15,7 +15,7 @@ use skein_proto::v1;
 use super::each;
 use crate::{app::App, completion, failure::Failure, files};
 
-/// Manage node pools: a provider adds nodes when instances find no room, and deletes idle ones
+/// Manage node pools, which add nodes when instances do not fit and delete idle nodes
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Apply(ApplyArgs),
@@ -27,7 +27,7 @@ pub enum Command {
     Rm(RmArgs),
 }
 
-/// Create or update the pools of a file
+/// Create or update pools from a file
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -36,10 +36,10 @@ Examples:
 
 The file has the form pools: {NAME: {provider, min, max, template: {cpus, memory, labels}, ...}}. See docs/pools.md.")]
 pub struct ApplyArgs {
-    /// File with the pools, - for standard input
+    /// Pool definition file, or - for standard input
     #[arg(long, short, value_name = "FILE")]
     pub file: PathBuf,
-    /// Check the file, and change nothing
+    /// Validate the file without applying it
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -53,59 +53,59 @@ Examples:
   skein pool ls
   skein pool ls -o json
 
-START is the measured time from the request for a node until it has joined the cluster."
+START is the measured time from requesting a node until it joins the cluster."
 )]
 pub struct LsArgs {}
 
-/// Show a pool: its settings, its nodes, and the reason for its present size
+/// Show a pool's settings, its nodes and the reason for its current size
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein pool inspect burst")]
 pub struct InspectArgs {
-    /// Name or id of a pool
+    /// Name or ID of a pool
     #[arg(add = ArgValueCompleter::new(completion::pools))]
     pub pool: String,
 }
 
-/// Set the number of nodes of a pool for a limited time
+/// Temporarily set the number of nodes in a pool
 ///
-/// During this time the pool does not grow or shrink with demand. Nodes are drained before they are deleted.
+/// While the override is active, the pool does not scale with demand. Nodes are drained before they are deleted.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein pool scale burst 3
   skein pool scale burst 3 --for 2h
-  skein pool scale burst --release          let the pool follow the demand again")]
+  skein pool scale burst --release          resume scaling with demand")]
 pub struct ScaleArgs {
-    /// Name or id of a pool
+    /// Name or ID of a pool
     #[arg(add = ArgValueCompleter::new(completion::pools))]
     pub pool: String,
     /// Number of nodes, between the pool's min and max
     #[arg(required_unless_present = "release")]
     pub nodes: Option<u32>,
-    /// How long the number lasts
+    /// How long to keep the pool at this size
     #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
     pub hold: Duration,
-    /// End it now: the pool follows the demand again
+    /// Remove the override and resume scaling with demand
     #[arg(long, conflicts_with = "nodes")]
     pub release: bool,
 }
 
-/// List the actions on a pool and their reasons
+/// List a pool's scaling actions and their reasons
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein pool history burst
   skein pool history burst --limit 5 -o json")]
 pub struct HistoryArgs {
-    /// Name or id of a pool
+    /// Name or ID of a pool
     #[arg(add = ArgValueCompleter::new(completion::pools))]
     pub pool: String,
-    /// Number of actions, newest first; 0 = all that are kept
+    /// Number of actions to show, latest first; 0 shows all retained actions
     #[arg(long, default_value = "0", value_name = "COUNT")]
     pub limit: u32,
 }
 
-/// Show what pools would do now, with other pools or more replicas; nothing is changed
+/// Simulate how pools would scale now, optionally with different pools or replica counts
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -113,10 +113,10 @@ Examples:
   skein pool simulate --scale shop_web=40
   skein pool simulate -f pools.yaml --scale shop_web=40")]
 pub struct SimulateArgs {
-    /// Simulate the pools of this file instead of the present pools with the same names
+    /// Use the pools in this file in place of existing pools with the same names
     #[arg(long, short, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Simulate this number of replicas of a service (shop_web=40); can be repeated
+    /// Assume this replica count for a service (shop_web=40); can be repeated
     #[arg(
         long,
         value_name = "SERVICE=REPLICAS",
@@ -128,17 +128,17 @@ pub struct SimulateArgs {
 
 /// Remove pools
 ///
-/// A pool that has nodes is refused: set its min to 0 and wait until its nodes are deleted.
+/// A pool that still has nodes cannot be removed. Set its min to 0 and wait for its nodes to be deleted.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "remove",
     after_help = "Examples:\n  skein pool rm burst\n  skein pool rm burst --force"
 )]
 pub struct RmArgs {
-    /// Names or ids of pools
+    /// Names or IDs of pools
     #[arg(required = true, add = ArgValueCompleter::new(completion::pools))]
     pub pools: Vec<String>,
-    /// Also remove pools that have nodes; the nodes stay, and the cluster no longer deletes them
+    /// Remove pools even if they have nodes; the nodes remain, and the cluster no longer deletes them
     #[arg(long)]
     pub force: bool,
 }

@@ -23,23 +23,24 @@ use crate::{app::App, completion, failure::Failure};
 /// The pause after an accept that failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Forward local ports to a container, until Ctrl-C
+/// Forward local ports to a container until you press Ctrl-C
 ///
-/// The port need not be published, but the program in the container must listen on all addresses, not only on 127.0.0.1.
+/// The port does not need to be published, but the process in the container must listen on all interfaces, not only on
+/// 127.0.0.1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein port-forward shop_db 5432               127.0.0.1:5432 leads to port 5432 of the container
-  skein port-forward shop_web.3 8080:80         127.0.0.1:8080 leads to port 80 of this instance
-  skein port-forward shop_web :80 :9090         choose free local ports")]
+  skein port-forward shop_db 5432               forward 127.0.0.1:5432 to container port 5432
+  skein port-forward shop_web.3 8080:80         forward 127.0.0.1:8080 to port 80 of this instance
+  skein port-forward shop_web :80 :9090         use any free local ports")]
 pub struct Args {
-    /// Name or id of an instance (shop_web.3), or of a service, which means its first running instance
+    /// Name or ID of an instance (shop_web.3), or of a service to use its first running instance
     #[arg(value_name = "INSTANCE|SERVICE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
-    /// Port of the container, after another local port if they differ
+    /// Container port, optionally preceded by a different local port
     #[arg(required = true, value_name = "[LOCAL:]PORT")]
     pub ports: Vec<PortPair>,
-    /// Listen on this local address
+    /// Local address to listen on
     #[arg(long, value_name = "ADDRESS", default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     pub address: IpAddr,
 }

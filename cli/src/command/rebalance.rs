@@ -19,22 +19,22 @@ use crate::{
 /// Time between two requests for the progress.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Move instances so that nodes are used evenly
+/// Move instances to even out the load across nodes
 ///
-/// The cluster spreads each service over the nodes again, as its placement rules say, and evens out the load. It makes a
-/// few moves at a time and starts the new instance before it stops the old one. Instances with ports in mode host, and
-/// single replicas with the update order stop-first, are stopped first. Instances with local volumes stay with their data. Moves that gain little are left out (see skein cluster config,
-/// scheduling.rebalance).
+/// The cluster redistributes each service across the nodes according to its placement rules and evens out the load. It
+/// moves a few instances at a time and starts each new instance before stopping the old one. Instances with host-mode
+/// ports, and single replicas with the stop-first update order, are stopped first. Instances with local volumes stay
+/// with their data. Moves with little benefit are skipped (see scheduling.rebalance in skein cluster config).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein rebalance --dry-run
   skein rebalance
   skein rebalance --service shop_web --detach
-  skein rebalance --consolidate             empty nodes whose instances fit on others
-  skein rebalance --stop                    stop after the moves in progress")]
+  skein rebalance --consolidate             empty the nodes whose instances fit elsewhere
+  skein rebalance --stop                    stop once the moves in progress have finished")]
 pub struct Args {
-    /// Only show the moves
+    /// Show the planned moves without making them
     #[arg(long)]
     pub dry_run: bool,
     /// Move only instances of this service
@@ -46,10 +46,10 @@ pub struct Args {
         add = ArgValueCompleter::new(completion::services)
     )]
     pub service: String,
-    /// Empty nodes whose instances fit on others, instead of spreading
+    /// Instead of spreading instances, empty the nodes whose instances fit on other nodes
     #[arg(long)]
     pub consolidate: bool,
-    /// Stop the present rebalancing after the moves in progress
+    /// Stop the current rebalance once the moves in progress have finished
     #[arg(long, conflicts_with_all = ["dry_run", "service", "consolidate"])]
     pub stop: bool,
     #[command(flatten)]

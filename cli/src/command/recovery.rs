@@ -9,33 +9,34 @@ use crate::{app::App, failure::Failure};
 
 const NOT_OPEN: &str = "No recovery is open: the masters work as usual.";
 
-/// Finish a restore: adopt what runs, and let the masters work again
+/// Finish a restore: adopt running containers and resume scheduling
 ///
-/// After skein-master restore, containers that were started after the backup still run, but the masters do not know them.
-/// They therefore start, stop and move nothing until the recovery is finished. docs/backup.md has the steps.
+/// After skein-master restore, containers that were started after the backup are still running but are unknown to the
+/// masters. The masters therefore do not start, stop or move anything until the recovery is finished. See
+/// docs/backup.md for the procedure.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
     Finish(FinishArgs),
 }
 
-/// List what differs from the backup, and what finish does with it
+/// List differences from the backup and how skein recovery finish would resolve them
 ///
-/// Containers that run as in the backup are not listed.
+/// Containers that match the backup are not listed.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Example:\n  skein recovery ls")]
 pub struct LsArgs {}
 
-/// Adopt the running containers into their services, and end the recovery
+/// Adopt running containers into their services and finish the recovery
 ///
-/// It refuses if a container would be removed that belongs to no known service.
+/// The command fails if it would remove a container that does not belong to a known service.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein recovery finish
-  skein recovery finish --discard   also if skein recovery ls lists containers that would be lost")]
+  skein recovery finish --discard   finish even if skein recovery ls shows that containers would be lost")]
 pub struct FinishArgs {
-    /// Finish even if containers are lost
+    /// Finish even if containers would be lost
     #[arg(long)]
     pub discard: bool,
 }

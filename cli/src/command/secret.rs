@@ -15,7 +15,7 @@ use skein_master_state::access::MAX_SECRET_BYTES;
 use super::each;
 use crate::{app::App, completion, failure::Failure, files};
 
-/// Manage secrets: passwords and keys that containers read as files
+/// Manage secrets (passwords and keys that containers read as files)
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
@@ -23,15 +23,15 @@ pub enum Command {
     Rm(RmArgs),
 }
 
-/// List secrets; no command shows their content
+/// List secrets; their contents are never shown
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Example:\n  skein secret ls")]
 pub struct LsArgs {}
 
-/// Create a secret, or a new version of it
+/// Create a secret or add a new version of it
 ///
-/// The content comes from a file or from standard input. At a terminal skein asks for it and does not show it. Services that
-/// use the secret receive a new version in a rollout.
+/// The content is read from a file or from standard input. In a terminal, skein prompts for it without echoing it. A
+/// new version is rolled out to the services that use the secret.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -42,19 +42,19 @@ pub struct SetArgs {
     /// Name of the secret, unique in the cluster
     #[arg(add = ArgValueCompleter::new(completion::secrets))]
     pub name: String,
-    /// File with the content, - for standard input; at most 500 KiB
+    /// File to read the content from, or - for standard input; at most 500 KiB
     #[arg(default_value = "-", hide_default_value = true)]
     pub file: PathBuf,
-    /// Label of the secret; can be repeated
+    /// Set a label on the secret; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
 }
 
-/// Remove secrets that no service uses
+/// Remove secrets that are not in use
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "remove", after_help = "Example:\n  skein secret rm db_password")]
 pub struct RmArgs {
-    /// Names of secrets
+    /// Secret names
     #[arg(required = true, add = ArgValueCompleter::new(completion::secrets))]
     pub names: Vec<String>,
 }

@@ -44,23 +44,23 @@ pub enum Command {
 Examples:
   skein service ls
   skein service ls --watch
-  skein service ls -o wide                  also shows stack, generation and updated instances
-  skein service ls -o name                  one name per line, for scripts
+  skein service ls -o wide                  also show stack, generation and updated instances
+  skein service ls -o name                  print one name per line, for scripts
   skein service ls --label skein.stack=shop"
 )]
 pub struct LsArgs {
-    /// Only services with this label, KEY or KEY=VALUE; repeat it to require several labels
+    /// Filter by label (KEY or KEY=VALUE); repeat to require multiple labels
     #[arg(long, value_name = "LABEL")]
     pub label: Vec<String>,
-    /// Also list the runs of scheduled jobs
+    /// Include the runs of scheduled jobs
     #[arg(long)]
     pub runs: bool,
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
 
-/// List the instances of services: node, phase, endpoints, and why an instance does not run
+/// List the instances of services with their node, phase, endpoints and any reason for not running
 ///
 /// Instances that the cluster has stopped are listed only with --all.
 #[derive(Debug, clap::Args)]
@@ -68,42 +68,42 @@ pub struct LsArgs {
 Examples:
   skein service ps shop_web
   skein service ps shop_web --watch
-  skein service ps shop_web -o wide         also shows image, generation, exit code and container")]
+  skein service ps shop_web -o wide         also show image, generation, exit code and container")]
 pub struct PsArgs {
-    /// Names or ids of services
+    /// Names or IDs of services
     #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub services: Vec<String>,
-    /// Also list instances that have been stopped
+    /// Include stopped instances
     #[arg(long, short)]
     pub all: bool,
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
 
-/// Show every field of services
+/// Show detailed information about services
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein service inspect shop_web
   skein service inspect shop_web -o json | jq .spec.container.image")]
 pub struct InspectArgs {
-    /// Names or ids of services
+    /// Names or IDs of services
     #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub services: Vec<String>,
 }
 
-/// Set the number of instances of services
+/// Set the number of instances of one or more services
 ///
-/// The number lasts until the Compose file is applied again. For a service with an autoscale policy see
-/// skein autoscale status.
+/// The change lasts until the Compose file is applied again. For services with an autoscale policy, see skein autoscale
+/// status.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein service scale shop_web=5
   skein service scale shop_web=5 shop_worker=0 --detach")]
 pub struct ScaleArgs {
-    /// Service and number of instances; 0 stops the service and keeps it
+    /// Service and number of instances; 0 stops the service without removing it
     #[arg(
         required = true,
         value_name = "SERVICE=N",
@@ -117,11 +117,11 @@ pub struct ScaleArgs {
 
 /// Stop and remove services
 ///
-/// Each container receives its stop signal and has its grace period to end. Volumes are kept.
+/// Each container is sent its stop signal and given its grace period to exit. Volumes are kept.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "remove", after_help = "Example:\n  skein service rm shop_web shop_worker")]
 pub struct RmArgs {
-    /// Names or ids of services
+    /// Names or IDs of services
     #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub services: Vec<String>,
     #[command(flatten)]

@@ -17,7 +17,7 @@ use crate::{failure::Failure, files, terminal::Terminal};
 /// Ten million rows with a time and a number take 300 MB.
 const MAX_BYTES: u64 = 1 << 30;
 
-/// Ask the scheduler or the autoscaler what would happen, without a cluster
+/// Simulate placement, autoscaling or alerts without a cluster
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Placement(placement::Args),

@@ -22,7 +22,7 @@ use crate::{
     progress::{self, Goal, WaitArgs},
 };
 
-/// Deploy, list and remove the services of a Compose file together
+/// Manage stacks (groups of services deployed from a Compose file)
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Deploy(DeployArgs),
@@ -38,21 +38,21 @@ pub enum Command {
 
 /// Create or update a stack from a Compose file
 ///
-/// The same as skein apply, with the options of `docker stack deploy`. Unlike Docker, skein also reads variables from a
-/// `.env` file beside the first Compose file; variables of the shell override them.
+/// Equivalent to skein apply, but takes the options of `docker stack deploy`. Unlike Docker, skein also reads variables
+/// from a `.env` file in the same directory as the first Compose file; shell variables take precedence.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "up",
     after_help = "\
 Examples:
   skein stack deploy -c compose.yaml shop
-  skein stack deploy -c compose.yaml --prune shop     also remove services that the file lacks"
+  skein stack deploy -c compose.yaml --prune shop     also remove services that are no longer in the file"
 )]
 pub struct DeployArgs {
-    /// Compose file, - for standard input; later files override earlier ones
+    /// Compose file, or - for standard input; later files override earlier ones
     #[arg(long, short, value_name = "FILE", required = true)]
     pub compose_file: Vec<PathBuf>,
-    /// Name of the stack
+    /// Stack name
     #[arg(add = ArgValueCompleter::new(completion::stacks))]
     pub name: String,
     #[command(flatten)]
@@ -61,19 +61,19 @@ pub struct DeployArgs {
     pub ignored: docker::Ignored,
 }
 
-/// Print Compose files as skein reads them: merged, with variables replaced
+/// Print the final Compose file after merging and variable substitution
 ///
-/// The command does not need a cluster. Its output is a Compose file that can be deployed.
+/// This command does not require a cluster. The output is a valid Compose file that you can deploy.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein stack config -c compose.yaml
   skein stack config -c compose.yaml -c production.yaml > whole.yaml")]
 pub struct ConfigArgs {
-    /// Compose file, - for standard input; later files override earlier ones
+    /// Compose file, or - for standard input; later files override earlier ones
     #[arg(long, short, value_name = "FILE", required = true)]
     pub compose_file: Vec<PathBuf>,
-    /// Name of the stack, if the files do not name it
+    /// Stack name, if the files do not specify one
     #[arg(long, value_name = "STACK")]
     pub name: Option<String>,
 }
@@ -82,7 +82,7 @@ pub struct ConfigArgs {
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Example:\n  skein stack ls")]
 pub struct LsArgs {
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
@@ -91,21 +91,21 @@ pub struct LsArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein stack services shop\n  skein stack ps shop --watch")]
 pub struct OneArgs {
-    /// Name of the stack
+    /// Stack name
     #[arg(add = ArgValueCompleter::new(completion::stacks))]
     pub name: String,
-    /// Update the list whenever something changes
+    /// Watch for changes and update the list
     #[arg(long, short)]
     pub watch: bool,
 }
 
-/// Remove all services of stacks
+/// Remove stacks and all their services
 ///
-/// Each container receives its stop signal and has its grace period to end. Volumes are kept.
+/// Each container is sent its stop signal and given its grace period to exit. Volumes are kept.
 #[derive(Debug, clap::Args)]
 #[command(visible_aliases = ["remove", "down"], after_help = "Example:\n  skein stack rm shop")]
 pub struct RmArgs {
-    /// Names of stacks
+    /// Stack names
     #[arg(required = true, add = ArgValueCompleter::new(completion::stacks))]
     pub names: Vec<String>,
     #[command(flatten)]

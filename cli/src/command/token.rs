@@ -16,7 +16,7 @@ use skein_proto::{
 use super::each;
 use crate::{app::App, completion, connection::is_socket, failure::Failure};
 
-/// Manage tokens: of programs, of logins, and of machines that join
+/// Manage API, login and join tokens
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
@@ -24,38 +24,38 @@ pub enum Command {
     Rm(RmArgs),
 }
 
-/// List tokens that can still be used
+/// List valid tokens
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Examples:\n  skein token ls\n  skein token ls --user ci")]
 pub struct LsArgs {
-    /// Only the tokens of this user
+    /// Show only this user's tokens
     #[arg(long, value_name = "NAME", add = ArgValueCompleter::new(completion::users))]
     pub user: Option<String>,
 }
 
-/// Create a token with which a program acts as a user
+/// Create an API token that authenticates as a user
 ///
-/// Programs send it with each call: authorization: Bearer skt_... For skein itself, set SKEIN_TOKEN, SKEIN_CLUSTER_PIN and
-/// SKEIN_MASTERS.
+/// Clients send the token with every request in the header authorization: Bearer skt_... To use it with skein, set
+/// SKEIN_TOKEN, SKEIN_CLUSTER_PIN and SKEIN_MASTERS.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein token create ci --note 'deploy pipeline' --valid-for 30d")]
 pub struct CreateArgs {
     /// Name of the user
     #[arg(add = ArgValueCompleter::new(completion::users))]
     pub user: String,
-    /// What the token is for, shown in lists
+    /// Description of the token, shown in lists
     #[arg(long, default_value = "", hide_default_value = true)]
     pub note: String,
-    /// How long it works [default: until it is removed]
+    /// How long the token is valid [default: until it is revoked]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub valid_for: Option<Duration>,
 }
 
-/// End tokens at once
+/// Revoke tokens
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "remove", after_help = "Example:\n  skein token rm 00070e151c23")]
 pub struct RmArgs {
-    /// Ids of tokens, or the tokens themselves
+    /// Token IDs, or the tokens themselves
     #[arg(required = true, add = ArgValueCompleter::new(completion::tokens))]
     pub ids: Vec<String>,
 }

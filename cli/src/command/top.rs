@@ -24,15 +24,15 @@ const CURVE_RANGE: Duration = Duration::from_secs(8 * 60 - 15);
 
 /// Show the resource usage of nodes, services and instances, highest first
 ///
-/// The values are a few seconds old. The small charts show the last eight minutes, one character per minute.
+/// Values lag by a few seconds. The sparklines cover the last eight minutes, one character per minute.
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
-  skein top                             nodes, then services, then instances
-  skein top services --watch            also shows requests, latency and errors
-  skein top nodes -o wide               also shows disks, processes and pressure
+  skein top                             show nodes, services and instances
+  skein top services --watch            also show requests, latency and errors
+  skein top nodes -o wide               also show disks, processes and pressure
   skein top instances --service shop_web"
 )]
 pub struct Args {
@@ -49,7 +49,7 @@ pub enum What {
 
 /// Show the resource usage of nodes
 ///
-/// PRESSURE is the part of the time in which processes waited for CPU/memory/disks.
+/// PRESSURE is the share of time that processes spent waiting for CPU/memory/disk.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein top nodes --watch\n  skein top nodes -o wide")]
 pub struct NodesArgs {
@@ -57,11 +57,10 @@ pub struct NodesArgs {
     pub repeat: Repeat,
 }
 
-/// Show the resource usage and the requests of services
+/// Show the resource usage and request metrics of services
 ///
-/// REQ/S includes refused and waiting requests. 95 of 100 requests are answered within P95. ERRORS is the part of the
-/// requests that the service failed to answer, without errors of clients. In mode tcp, connections are counted instead of
-/// requests.
+/// REQ/S includes rejected and queued requests. P95 is the 95th percentile latency. ERRORS is the share of requests
+/// that failed, excluding client errors. In tcp mode, connections are counted instead of requests.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein top services --watch\n  skein top services -o wide")]
 pub struct ServicesArgs {
@@ -71,11 +70,11 @@ pub struct ServicesArgs {
 
 /// Show the resource usage of containers
 ///
-/// THROTTLED is the part of the time in which the CPU limit stopped a container that could have run.
+/// THROTTLED is the share of time that a runnable container was held back by its CPU limit.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein top instances --service shop_web --watch")]
 pub struct InstancesArgs {
-    /// Only instances of this service, by name or id
+    /// Show only instances of this service (name or ID)
     #[arg(
         long,
         value_name = "SERVICE",
@@ -90,10 +89,10 @@ pub struct InstancesArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct Repeat {
-    /// Update the list regularly
+    /// Refresh the list periodically
     #[arg(long, short)]
     pub watch: bool,
-    /// Time between two updates with --watch
+    /// Refresh interval for --watch
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
     pub interval: Duration,
 }

@@ -42,39 +42,40 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Start a cluster on this machine, or let the machine join one
+/// Start a cluster on this machine, or join an existing cluster
 ///
-/// Runs a master and an agent in the background, with their data in ~/.local/state/skein. Docker must run, and you must be
-/// allowed to use it. Install the package instead if the cluster has to start with the machine.
+/// Runs a master and an agent in the background and stores their data in ~/.local/state/skein. Docker must be running,
+/// and you need permission to use it. To start the cluster at boot, install the package instead.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein up                                            a cluster of this machine alone
-  skein up --address 10.0.0.1                         other machines can join it
-  skein up --address 10.0.0.2 --join skj_...@10.0.0.1:7070   on the other machine: see skein cluster join-token node")]
+  skein up                                            start a single-machine cluster
+  skein up --address 10.0.0.1                         allow other machines to join
+  skein up --address 10.0.0.2 --join skj_...@10.0.0.1:7070   join a cluster (see skein cluster join-token node)")]
 pub struct UpArgs {
-    /// Join a cluster as a node, with what skein cluster join-token node prints
+    /// Join a cluster as a node, using the value printed by skein cluster join-token node
     #[arg(long, value_name = "TOKEN@HOST:PORT,...", hide_env_values = true)]
     pub join: Option<String>,
-    /// Address at which other machines reach this one [default: 127.0.0.1, later as before]
+    /// Address at which other machines can reach this one [default: the last one used, or 127.0.0.1]
     #[arg(long)]
     pub address: Option<IpAddr>,
-    /// Port of the API; the next one is for other masters [default: 7070, later as before]
+    /// API port; the next port is used between masters [default: the last one used, or 7070]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..65535))]
     pub port: Option<u16>,
-    /// Folder for data and logs [default: ~/.local/state/skein]
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for data and logs [default: ~/.local/state/skein]
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
 
-/// Stop what skein up has started
+/// Stop the processes started by skein up
 ///
-/// Containers keep running, and the next skein up continues with them. To end them, first remove their services.
+/// Containers keep running, and the next skein up resumes managing them. To stop the containers, remove their services
+/// first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein down")]
 pub struct DownArgs {
-    /// The folder that skein up was given
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory that was passed to skein up
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
 

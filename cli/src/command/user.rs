@@ -12,7 +12,7 @@ use skein_proto::{
 use super::{each, token::print_new};
 use crate::{app::App, completion, failure::Failure};
 
-/// Manage the users of the cluster
+/// Manage users
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
@@ -21,15 +21,15 @@ pub enum Command {
     Rm(RmArgs),
 }
 
-/// List users and what they may do
+/// List users and their permissions
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Example:\n  skein user ls")]
 pub struct LsArgs {}
 
-/// Create a user, or change what it may do
+/// Create a user or change a user's permissions
 ///
-/// For a new user this prints the command line with which the user logs in. With -o it prints only the user: skein user login
-/// makes the command line later.
+/// For a new user, this prints a login command. With -o, it prints only the user; run skein user login to generate the
+/// login command later.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -40,59 +40,59 @@ pub struct AddArgs {
     /// Name of the user
     #[arg(add = ArgValueCompleter::new(completion::users))]
     pub name: String,
-    /// What the user may do; each role includes the ones before it
+    /// Role of the user; each role includes the permissions of the previous ones
     #[arg(long, value_enum)]
     pub role: Role,
-    /// Stack that a deployer may change; can be repeated, and NAME* stands for every stack that begins with NAME
+    /// Stack that a deployer can modify; NAME* matches all stacks that start with NAME; can be repeated
     #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
     pub stack: Vec<String>,
-    /// Setting that a deployer may use although it gives containers power over their node; can be repeated
+    /// Allow a deployer to use a setting that gives containers privileged access to the node; can be repeated
     #[arg(long, value_enum, value_name = "SETTING")]
     pub allow: Vec<Privilege>,
 }
 
-/// Print a new command line with which a user logs in, for example on another computer
+/// Generate a new login command for a user, for example to log in from another computer
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein user login anna\n  skein user login anna --valid-for 1h")]
 pub struct LoginArgs {
     /// Name of the user
     #[arg(add = ArgValueCompleter::new(completion::users))]
     pub name: String,
-    /// How long the command line can be used [default: 1d]
+    /// How long the login command is valid [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub valid_for: Option<Duration>,
 }
 
-/// Remove users with all their tokens
+/// Remove users and revoke all their tokens
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "remove", after_help = "Example:\n  skein user rm anna")]
 pub struct RmArgs {
-    /// Names of users
+    /// User names
     #[arg(required = true, add = ArgValueCompleter::new(completion::users))]
     pub names: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum Role {
-    /// Reads everything except secrets
+    /// Can read everything except secrets
     Viewer,
-    /// Changes the stacks that --stack names
+    /// Can modify the stacks specified with --stack
     Deployer,
-    /// Changes everything except masters, users and tokens
+    /// Can modify everything except masters, users and tokens
     Operator,
-    /// May do everything
+    /// Has full access
     Admin,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum Privilege {
-    /// Folders of the node in containers
+    /// Mount host directories into containers
     BindMounts,
-    /// Capabilities in addition to Docker's
+    /// Add capabilities beyond Docker's defaults
     Capabilities,
-    /// Ports of the node, outside the balancer
+    /// Use host ports directly, bypassing the load balancer
     HostNetwork,
-    /// Kernel parameters
+    /// Set kernel parameters
     Sysctls,
 }
 

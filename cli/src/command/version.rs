@@ -5,11 +5,11 @@ use skein_output::{Format, pretty, yaml};
 
 use crate::{app::App, failure::Failure};
 
-/// Show the version of skein and of the master it reaches
+/// Show the client and master versions
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein version\n  skein version --client")]
 pub struct Args {
-    /// Show only the version of this skein, without a request to a master
+    /// Show only the client version, without contacting a master
     #[arg(long)]
     pub client: bool,
 }

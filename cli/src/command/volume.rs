@@ -22,9 +22,9 @@ use skein_proto::{
 use super::logs::parse_since;
 use crate::{app::App, completion, failure::Failure, terminal::Terminal};
 
-/// List volumes, copy them, back them up and restore them
+/// List, copy, back up and restore volumes
 ///
-/// docs/volume-backups.md shows how to set up backups, and how to make them every night.
+/// See docs/volume-backups.md for how to set up backups and run them nightly.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ls(LsArgs),
@@ -36,16 +36,16 @@ pub enum Command {
     Restore(RestoreArgs),
 }
 
-/// List the volumes of all nodes
+/// List the volumes on all nodes
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Examples:\n  skein volume ls\n  skein volume ls --node n1")]
 pub struct LsArgs {
-    /// Only those of this node
+    /// Show only volumes on this node
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
     pub node: Option<String>,
 }
 
-/// Show everything about a volume
+/// Show detailed information about a volume
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein volume inspect shop_data")]
 pub struct InspectArgs {
@@ -53,9 +53,9 @@ pub struct InspectArgs {
     pub volume: VolumeArgs,
 }
 
-/// Delete a volume and its content
+/// Delete a volume and its contents
 ///
-/// Refused while a container uses it, or a replica has its data there.
+/// A volume cannot be deleted while a container is using it or it holds a replica's data.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "remove", after_help = "Example:\n  skein volume rm shop_data --node n1")]
 pub struct RmArgs {
@@ -67,76 +67,77 @@ pub struct RmArgs {
 pub struct VolumeArgs {
     /// Name of the volume
     pub name: String,
-    /// Node that has it; needed if several do
+    /// Node that holds the volume; required if several nodes have a volume with this name
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
     pub node: Option<String>,
 }
 
-/// Copy a volume to a new one, on its node or on another one
+/// Copy a volume to a new volume on the same node or another node
 ///
-/// The content goes through the repository of the backups, which stores equal data once: of a volume that was backed up last
-/// night, only the changes are sent.
+/// The data is transferred through the backup repository, which deduplicates it. If the volume was backed up recently,
+/// only the changes are uploaded.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein volume copy shop_data shop_data_test              a second volume on the same node
-  skein volume copy shop_data shop_data --to n3           the same name on another node
-  skein volume copy shop_data new_data --node n1 --to n3  if several nodes have a shop_data")]
+  skein volume copy shop_data shop_data_test              copy on the same node
+  skein volume copy shop_data shop_data --to n3           copy to another node under the same name
+  skein volume copy shop_data new_data --node n1 --to n3  select the source if several nodes have shop_data")]
 pub struct CopyArgs {
     #[command(flatten)]
     pub volume: VolumeArgs,
     /// Name of the new volume
     pub new_name: String,
-    /// Node that gets the new volume [default: the node that has the volume]
+    /// Destination node [default: the node that holds the source volume]
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
     pub to: Option<String>,
-    /// Also copy a volume that a running container uses; files that change meanwhile may be inconsistent
+    /// Copy even if a running container is using the volume; files modified during the copy may be inconsistent
     #[arg(long)]
     pub while_used: bool,
 }
 
-/// Back up the volumes of a replica, or of all replicas of a service
+/// Back up the volumes of one replica or of all replicas of a service
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein volume backup shop_db\n  skein volume backup shop_db.1")]
 pub struct BackupArgs {
-    /// Service, or replica such as db.1
+    /// Service, or a replica such as db.1
     #[arg(add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
 }
 
-/// List the backups of a replica, of a service, or all
+/// List volume backups, optionally for one service or replica
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein volume backups shop_db.1\n  skein volume backups -o wide")]
 pub struct BackupsArgs {
-    /// Service, or replica such as db.1
+    /// Service, or a replica such as db.1
     #[arg(default_value = "", hide_default_value = true, add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
 }
 
-/// Restore the volumes of a replica from a backup, on its node or on another one
+/// Restore a replica's volumes from a backup, on the same node or another node
 ///
-/// The replica is stopped meanwhile. What the volumes contained is kept on the node; skein volume ls shows where.
+/// The replica is stopped during the restore. The previous contents of the volumes are kept on the node; skein volume
+/// ls shows where.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein volume restore shop_db.1                             the newest backup
-  skein volume restore shop_db.1 --at 2026-01-31T12:00:00Z   the newest one until then
-  skein volume restore shop_db.1 --to n3                     its node is lost: go on with n3
-  skein volume restore shop_db.1 --cancel                    after a failure: run with the volumes as they are")]
+  skein volume restore shop_db.1                             restore the latest backup
+  skein volume restore shop_db.1 --at 2026-01-31T12:00:00Z   restore the latest backup as of that time
+  skein volume restore shop_db.1 --to n3                     restore on n3 after losing the original node
+  skein volume restore shop_db.1 --cancel                    cancel a failed restore and use the volumes as they are")]
 pub struct RestoreArgs {
-    /// Replica such as db.1
+    /// Replica to restore, such as db.1
     #[arg(add = ArgValueCompleter::new(completion::instances))]
     pub replica: String,
-    /// Node that gets the volumes, and the replica with them
+    /// Node to restore the volumes on; the replica moves with them
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
     pub to: Option<String>,
-    /// Newest backup until a time (2026-01-31T12:00:00Z), or until a duration ago (2h)
+    /// Use the latest backup as of a timestamp (2026-01-31T12:00:00Z) or a relative time (2h)
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     pub at: Option<SystemTime>,
-    /// Backup with this id, or the beginning of it
+    /// Use the backup with this ID or ID prefix
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     pub backup: Option<String>,
-    /// After a restore that failed: let the replica run with the volumes as they are now
+    /// Cancel a failed restore and run the replica with the volumes in their current state
     #[arg(long, conflicts_with_all = ["to", "at", "backup"])]
     pub cancel: bool,
 }

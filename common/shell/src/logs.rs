@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use serde::Deserialize;
 use tracing_subscriber::{EnvFilter, filter::Directive};
 
-/// How log lines look.
+/// The log output format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LogFormat {

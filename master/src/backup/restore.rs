@@ -35,24 +35,24 @@ use crate::{
 
 const CLUSTER_KEY: &str = "cluster.key";
 
-/// What to restore, and as which master.
+/// The backup to restore and the identity of the new master.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct RestoreOptions {
-    /// A file that `skein backup save` or a master wrote, or s3://BUCKET/FOLDER/FILE
+    /// Backup file written by `skein backup save` or by a master, or s3://BUCKET/PREFIX/FILE
     pub file: PathBuf,
-    /// Data folder of the new master. Data that is in it is kept beside it.
-    #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "FOLDER")]
+    /// Data directory of the new master. Any existing data is preserved next to it.
+    #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// File with the cluster key, which is copied into the data folder [default: cluster.key in the data folder]
+    /// Cluster key file, which is copied into the data directory [default: cluster.key in the data directory]
     #[arg(long, env = "SKEIN_MASTER_CLUSTER_KEY_FILE", value_name = "FILE")]
     pub cluster_key_file: Option<PathBuf>,
-    /// Opens a locked file with the cluster key
+    /// Unlock key for a locked cluster key file
     #[arg(long, env = "SKEIN_MASTER_UNLOCK_KEY", hide_env_values = true, value_name = "KEY")]
     pub unlock_key: Option<TokenText>,
-    /// Name of the new master [default: that of the data folder, or of the first master in the backup]
+    /// Name of the new master [default: the name stored in the data directory, or the first master in the backup]
     #[arg(long, env = "SKEIN_MASTER_NAME")]
     pub name: Option<String>,
-    /// Address at which the other masters will reach the new one [default: the one in the backup]
+    /// Address at which other masters will reach the new master [default: the address in the backup]
     #[arg(long, env = "SKEIN_MASTER_CLUSTER_ADDRESS", value_name = "HOST:PORT")]
     pub cluster_address: Option<String>,
     #[command(flatten)]

@@ -19,9 +19,9 @@ use skein_proto::{
 
 use crate::{app::App, failure::Failure};
 
-/// Show or change the settings of the cluster
+/// Show or change cluster settings
 ///
-/// Settings that are not set have their default value.
+/// Unset settings use their default values.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -31,30 +31,30 @@ Examples:
   skein cluster config --set monitoring.sampling=random
   skein cluster config --unset scheduling.strategy
 
-Keys (skein cluster config shows their present values):
-  scheduling.strategy                    spread, binpack or balanced; for services that choose none
-  scheduling.weights.priority            weight of the priority in the score
+Keys (skein cluster config shows their current values):
+  scheduling.strategy                    default placement strategy: spread, binpack or balanced
+  scheduling.weights.priority            weight of priority in the score
   scheduling.weights.constraints         weight of placement preferences
   scheduling.weights.resources           weight of free resources
-  scheduling.weights.utilisation         weight of the measured usage
-  scheduling.preemption_gap              smallest difference in priority to displace others
-  scheduling.rebalance.enabled           rebalance when a node joins or returns, and regularly
-  scheduling.rebalance.interval          time between two rebalancings
-  scheduling.rebalance.min_gain_percent  smallest improvement that is worth a move
-  scheduling.rebalance.max_moves         number of moves at the same time
-  networking.service_addresses           range of the virtual addresses of services
-  monitoring.interval                    time between two measurements, 1s to 30s
+  scheduling.weights.utilisation         weight of measured usage
+  scheduling.preemption_gap              minimum priority difference required for preemption
+  scheduling.rebalance.enabled           rebalance periodically and when a node joins or rejoins
+  scheduling.rebalance.interval          interval between periodic rebalances
+  scheduling.rebalance.min_gain_percent  minimum improvement required to move an instance
+  scheduling.rebalance.max_moves         maximum number of concurrent moves
+  networking.service_addresses           address range for service virtual IPs
+  monitoring.interval                    sampling interval, 1s to 30s
   monitoring.sampling                    periodic or random
-  volume_backups.location                folder that all nodes share, or s3://BUCKET/FOLDER
-  volume_backups.password_secret         secret with the password of the backups
-  volume_backups.s3_endpoint             URL of the S3 server
+  volume_backups.location                directory shared by all nodes, or s3://BUCKET/PREFIX
+  volume_backups.password_secret         secret containing the backup password
+  volume_backups.s3_endpoint             S3 endpoint URL
   volume_backups.s3_region               region of the bucket
-  volume_backups.s3_secret               secret with ACCESS_KEY_ID:SECRET_ACCESS_KEY")]
+  volume_backups.s3_secret               secret containing ACCESS_KEY_ID:SECRET_ACCESS_KEY")]
 pub struct Args {
     /// Set a value; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Return to the default value; can be repeated
+    /// Reset a setting to its default; can be repeated
     #[arg(long, value_name = "KEY")]
     pub unset: Vec<String>,
 }

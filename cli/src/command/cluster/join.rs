@@ -9,14 +9,14 @@ use skein_proto::{
 
 use crate::{app::App, command::token::print_new, failure::Failure};
 
-/// Print the command line with which a new machine joins the cluster
+/// Print the command that joins a new machine to the cluster
 #[derive(Debug, clap::Subcommand)]
 pub enum Args {
     Node(NodeArgs),
     Master(MasterArgs),
 }
 
-/// Print the command line that starts the agent on a new node
+/// Print the command that starts the agent on a new node
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -24,22 +24,22 @@ Examples:
   skein cluster join-token node --uses 20 --valid-for 2h
   skein cluster join-token node --node n4")]
 pub struct NodeArgs {
-    /// How many nodes may join with it [default: any number]
+    /// Maximum number of nodes that can join with the token [default: unlimited]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: Option<u32>,
-    /// Name of the only node that may join with it
+    /// Allow only the node with this name to join
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
-    /// How long it can be used [default: 1d]
+    /// How long the token is valid [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub valid_for: Option<Duration>,
 }
 
-/// Print the command line that starts a new master
+/// Print the command that starts a new master
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein cluster join-token master")]
 pub struct MasterArgs {
-    /// How long it can be used [default: 1h]
+    /// How long the token is valid [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub valid_for: Option<Duration>,
 }

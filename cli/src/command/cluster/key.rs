@@ -13,32 +13,32 @@ const SHORT: usize = 12;
 /// Longer than any unlock key.
 const MAX_KEY_BYTES: u64 = 4096;
 
-/// Replace the cluster key, which all masters hold
+/// Rotate the cluster key shared by all masters
 ///
-/// Do this when somebody has the key who should not have it any more. Nothing is restarted, and logins go on. All masters
-/// have to be running.
+/// Rotate the key if someone who should no longer have access has a copy. Nothing is restarted, and logins remain
+/// valid. All masters must be running.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein cluster rotate-key")]
 pub struct RotateArgs {}
 
-/// Lock the cluster key on the disks of the masters
+/// Lock the cluster key stored on the masters' disks
 ///
-/// Prints an unlock key. From now on, each master that starts waits for it: skein cluster unlock. A stolen disk is useless
-/// without it.
+/// Prints an unlock key. From then on, a master that starts waits until you provide that key with skein cluster unlock.
+/// A stolen disk cannot be read without it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein cluster lock               prints a new unlock key; the former one ends
-  skein cluster lock --off         masters start without one again")]
+  skein cluster lock               print a new unlock key and invalidate the old one
+  skein cluster lock --off         let masters start without an unlock key")]
 pub struct LockArgs {
-    /// Masters start without an unlock key again
+    /// Disable locking, so that masters start without an unlock key
     #[arg(long)]
     pub off: bool,
 }
 
-/// Start the locked master of this machine
+/// Unlock the master on this machine
 ///
-/// Run this as root on the machine of the master. Asks for the unlock key that skein cluster lock has printed.
+/// Run this command as root on the master's machine. It prompts for the unlock key that skein cluster lock printed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -7,20 +7,20 @@ use skein_proto::{convert::timestamp_from_wire, v1::PlainClient};
 
 use crate::{app::App, failure::Failure};
 
-/// Show how far a cluster that had no cluster key is secured, or finish it
+/// Show or finish the migration to TLS
 ///
-/// Masters that got a cluster key accept both TLS and plain text, until --finish ends plain text for good. Containers are
-/// not affected.
+/// After a cluster key is added to an existing cluster, the masters accept both TLS and plaintext connections until
+/// --finish permanently disables plaintext. Containers are not affected.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein cluster secure             lists nodes and clients that still connect without TLS
-  skein cluster secure --finish    refuses them from now on")]
+  skein cluster secure             list nodes and clients that still connect without TLS
+  skein cluster secure --finish    reject plaintext connections from now on")]
 pub struct Args {
-    /// Accept only TLS from now on
+    /// Accept only TLS connections from now on
     #[arg(long)]
     pub finish: bool,
-    /// Also when nodes or masters have no key: they lose their connection until they have one
+    /// Finish even if some nodes or masters have no key; they are disconnected until they get one
     #[arg(long, requires = "finish")]
     pub force: bool,
 }

@@ -13,67 +13,67 @@ use crate::{
     progress::{self, Goal, WaitArgs},
 };
 
-/// Return a service to earlier settings
+/// Roll back a service to an earlier generation
 ///
-/// The number of replicas stays as it is. Instances that still run with the earlier settings are not restarted.
+/// The replica count does not change. Instances that are still running the earlier generation are not restarted.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "undo",
     after_help = "\
 Examples:
-  skein service rollback shop_web                to the settings before the present ones
+  skein service rollback shop_web                roll back to the previous generation
   skein service history shop_web                 list the generations
   skein service rollback shop_web --to 3"
 )]
 pub struct RollbackArgs {
-    /// Name or id of a service
+    /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
-    /// The generation to return to [default: the previous one]
+    /// Generation to roll back to [default: the previous generation]
     #[arg(long, value_name = "GENERATION")]
     pub to: Option<u64>,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// Continue a rollout that waits after its canaries
+/// Promote a canary deployment and continue the rollout
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein service promote shop_web")]
 pub struct PromoteArgs {
-    /// Name or id of a service
+    /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// Pause a rollout: no further instance is replaced until it is resumed
+/// Pause a rollout; no more instances are replaced until it is resumed
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein service pause shop_web")]
 pub struct PauseArgs {
-    /// Name or id of a service
+    /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
 }
 
-/// Continue a paused rollout, and reset its count of failures
+/// Resume a paused rollout and reset its failure count
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein service resume shop_web")]
 pub struct ResumeArgs {
-    /// Name or id of a service
+    /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// List the generations of a service, and what changed in each
+/// List the generations of a service and what changed in each
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein service history shop_web\n  skein service history shop_web -o yaml"
 )]
 pub struct HistoryArgs {
-    /// Name or id of a service
+    /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
 }

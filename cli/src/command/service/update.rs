@@ -33,10 +33,10 @@ const RESTARTED: &str = "skein.restarted";
 /// Maximum number of attempts when others change the same spec at the same time.
 const MOST_TRIES: usize = 5;
 
-/// Change single settings of a service
+/// Update individual settings of a service
 ///
-/// Its instances are replaced as the update policy says. The next skein apply sets everything to the values of the
-/// Compose file again.
+/// Instances are replaced according to the service's update policy. The next skein apply resets all settings to the
+/// values in the Compose file.
 #[derive(Debug, clap::Args)]
 #[command(
     override_usage = "skein service update [OPTIONS] <SERVICE>",
@@ -47,7 +47,7 @@ Examples:
   skein service update shop_web --image nginx:1.28 --update-order start-first --update-parallelism 2"
 )]
 pub struct Args {
-    /// Name or id of a service
+    /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
     #[command(flatten)]
@@ -58,16 +58,16 @@ pub struct Args {
     pub ignored: docker::Ignored,
 }
 
-/// Replace the instances of services by new ones with the same settings
+/// Restart services by replacing their instances, without changing any settings
 ///
-/// This is a rollout: the update policy of the service says how many instances are replaced at a time. Nodes pull an
-/// image without a tag, or with the tag latest, from its registry again; other images only where they are missing.
+/// The restart is a rollout, so the service's update policy determines how many instances are replaced at a time.
+/// Images with no tag or the latest tag are pulled again; other images are pulled only on nodes that do not have them.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein service restart shop_web\n  skein service restart shop_web shop_worker --detach"
 )]
 pub struct RestartArgs {
-    /// Names or ids of services
+    /// Names or IDs of services
     #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub services: Vec<String>,
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub struct RestartArgs {
 #[derive(Debug, Clone, Default, clap::Args)]
 #[group(required = true, multiple = true)]
 pub struct Change {
-    /// Image of the container
+    /// Container image
     #[arg(long)]
     pub image: Option<String>,
     /// Number of instances
@@ -89,55 +89,55 @@ pub struct Change {
     /// Remove an environment variable
     #[arg(long, value_name = "NAME")]
     pub env_rm: Vec<String>,
-    /// Set a label of the service, without replacing instances
+    /// Set a service label without replacing instances
     #[arg(long, alias = "label-add", value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub label: Vec<(String, String)>,
-    /// Remove a label of the service
+    /// Remove a service label
     #[arg(long, value_name = "NAME")]
     pub label_rm: Vec<String>,
     /// Add a placement constraint
     #[arg(long, alias = "constraint-add", value_name = "CONSTRAINT")]
     pub constraint: Vec<String>,
-    /// Remove a placement constraint, written as in skein service inspect
+    /// Remove a placement constraint, written as shown by skein service inspect
     #[arg(long, value_name = "CONSTRAINT")]
     pub constraint_rm: Vec<String>,
-    /// Priority from 0 to 100: higher ones are placed first, and may displace lower ones
+    /// Priority from 0 to 100; higher-priority instances are placed first and can preempt others
     #[arg(long, value_name = "N")]
     pub priority: Option<u32>,
-    /// Maximum CPUs of an instance, such as 0.5; 0 = no limit
+    /// CPU limit per instance, such as 0.5; 0 means unlimited
     #[arg(long, value_name = "CPUS", value_parser = parse_cpu_millis)]
     pub limit_cpu: Option<u64>,
-    /// Maximum memory of an instance, such as 512M; 0 = no limit
+    /// Memory limit per instance, such as 512M; 0 means unlimited
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub limit_memory: Option<u64>,
-    /// CPUs reserved for each instance
+    /// CPU reservation per instance
     #[arg(long, value_name = "CPUS", value_parser = parse_cpu_millis)]
     pub reserve_cpu: Option<u64>,
-    /// Memory reserved for each instance
+    /// Memory reservation per instance
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub reserve_memory: Option<u64>,
-    /// Number of instances replaced at a time; 0 = all at once
+    /// Number of instances to replace at a time; 0 replaces all of them simultaneously
     #[arg(long, value_name = "N")]
     pub update_parallelism: Option<u32>,
-    /// Stop the old instance first, or start the new one first
+    /// Whether to stop the old instance first or start the new one first
     #[arg(long, value_name = "ORDER", value_enum)]
     pub update_order: Option<Order>,
-    /// Pause between two replacements
+    /// Delay between replacements
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub update_delay: Option<Duration>,
-    /// How long each new instance is monitored for failures; 0s = not at all
+    /// How long to monitor each new instance for failure; 0s disables monitoring
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub update_monitor: Option<Duration>,
-    /// Part of the new instances that may fail, from 0 to 1
+    /// Fraction of new instances that are allowed to fail, from 0 to 1
     #[arg(long, value_name = "RATIO", value_parser = parse_part)]
     pub update_max_failure_ratio: Option<u16>,
-    /// What to do when the rollout fails
+    /// Action to take if the rollout fails
     #[arg(long, value_name = "ACTION", value_enum)]
     pub update_failure_action: Option<Action>,
-    /// Number of instances that are updated first and wait for skein service promote; 0 = none
+    /// Number of instances to update before waiting for skein service promote; 0 disables canaries
     #[arg(long, value_name = "N")]
     pub canary: Option<u32>,
-    /// Replace all instances even if nothing else changes
+    /// Replace all instances even if nothing has changed
     #[arg(long)]
     pub force: bool,
 }

@@ -9,28 +9,30 @@ use skein_simulate::alert::{self, Recording, Span, figures, replay, table};
 use super::{Input, print};
 use crate::{failure::Failure, terminal::Terminal};
 
-/// Replay a series through rules of alerts, and show when they would have fired
+/// Replay a time series through alert rules and show when they would have fired
 ///
-/// Expressions call it `series`: series > 90, or abs(series - avg_over_time(series[1d])) > 4 * stddev_over_time(series[1d]).
-/// With labelled windows, precision (firings that overlap a window) and recall (windows that a firing overlaps) are shown.
+/// Expressions refer to the time series as `series`, for example series > 90, or abs(series -
+/// avg_over_time(series[1d])) > 4 * stddev_over_time(series[1d]). If you provide labeled anomaly windows, the output
+/// includes precision (the share of firings that overlap a window) and recall (the share of windows that overlap a
+/// firing).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     skein simulate alert --rules rules.yaml --series cpu.csv\n  \
     skein simulate alert --rules examples/alert-quality.yaml --series elb_request_count_8c0756.csv --windows windows.json --json")]
 pub struct Args {
-    /// YAML file as for skein alert apply; only its rules count
+    /// YAML file in the format of skein alert apply; only the rules are used
     #[arg(long, value_name = "FILE")]
     rules: PathBuf,
-    /// CSV file: a line of names, then timestamp,value
+    /// CSV file with a header row followed by timestamp,value rows
     #[arg(long, value_name = "FILE")]
     series: PathBuf,
-    /// JSON file: {"name": [["from", "to"], ...]}, as of the Numenta Anomaly Benchmark
+    /// JSON file of anomaly windows in the Numenta Anomaly Benchmark format: {"name": [["from", "to"], ...]}
     #[arg(long, value_name = "FILE")]
     windows: Option<PathBuf>,
-    /// The series' name in that file, or its end [default: the name of the series' file]
+    /// Name of the series in the windows file, or a suffix of it [default: the series file name]
     #[arg(long, value_name = "NAME", requires = "windows")]
     name: Option<String>,
-    /// The figures as JSON; the same as --output json
+    /// Print the results as JSON; same as --output json
     #[arg(long)]
     json: bool,
 }

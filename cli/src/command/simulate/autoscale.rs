@@ -16,39 +16,40 @@ use skein_simulate::autoscale::{
 use super::{Input, print};
 use crate::{failure::Failure, terminal::Terminal};
 
-/// Replay a demand through the autoscaler, and show what it would have cost and missed
+/// Replay a demand series through the autoscaler and show the cost and unmet demand
 ///
-/// The series is a CSV file with a line of names and then timestamp,value; the value is the demand per minute, and what
-/// one instance serves is in the same unit. Coarser steps than a minute are filled in between; one decision a step.
-/// The policy is what stands below x-skein.autoscale in a Compose file. Its target must be load, cpu or requests.
+/// The series is a CSV file with a header row followed by timestamp,value rows. Each value is the demand per minute, in
+/// the same unit as the capacity per instance. Steps longer than one minute are interpolated, and the autoscaler makes
+/// one decision per step. The policy file has the same content as x-skein.autoscale in a Compose file. Its target must
+/// be load, cpu or requests.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     skein simulate autoscale --policy policy.yaml --series demand.csv --capacity-per-instance 2000\n  \
     skein simulate autoscale --policy policy.yaml --series demand.csv --capacity-per-instance 5 \
     --start-delay 5m --mode reactive --json --svg demand.svg")]
 pub struct Args {
-    /// YAML file of the policy
+    /// YAML file containing the autoscale policy
     #[arg(long, value_name = "FILE")]
     policy: PathBuf,
-    /// CSV file of the demand
+    /// CSV file containing the demand series
     #[arg(long, value_name = "FILE")]
     series: PathBuf,
-    /// Demand that one instance serves when it is busy all the time
+    /// Demand that one instance can serve at full utilization
     #[arg(long, value_name = "NUMBER")]
     capacity_per_instance: f64,
-    /// Time from a decision until a new instance serves, such as 90s; a number alone is minutes
+    /// Time from a scaling decision until a new instance is serving, such as 90s; a bare number means minutes
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = delay)]
     start_delay: Duration,
-    /// Instead of the policy's: reactive, predictive, hybrid, schedule or off
+    /// Override the policy's mode: reactive, predictive, hybrid, schedule or off
     #[arg(long, value_name = "MODE", value_parser = mode)]
     mode: Option<AutoscaleMode>,
-    /// The figures as JSON; the same as --output json
+    /// Print the results as JSON; same as --output json
     #[arg(long)]
     json: bool,
-    /// Beside it what simple scalers would have done: the trend of five steps, yesterday's growth, and an oracle
+    /// Compare with simple reference scalers: a five-step trend, the previous day's growth, and an oracle
     #[arg(long)]
     references: bool,
-    /// Write a chart of demand, capacity and forecast
+    /// Write a chart of demand, capacity and forecast to this file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
 }

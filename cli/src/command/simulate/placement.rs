@@ -9,33 +9,34 @@ use skein_simulate::placement::{MAX_INSTANCES, Protocol, Replay, Trace, figures,
 use super::{Input, print};
 use crate::{failure::Failure, terminal::Terminal};
 
-/// Place instances of a trace on nodes of a trace, and show how well they fill them
+/// Simulate placement with a workload trace and show how well the nodes are utilized
 ///
-/// Nodes: columns sn,cpu_milli,memory_mib,gpu,model or gpu_model,gpu_capacity_num,cpu_num,node_name.
-/// Instances: columns name,cpu_milli,memory_mib,num_gpu,gpu_milli[,gpu_spec][,qos], or instance_sn,app_name,
-/// cpu_request,gpu_request,memory_request,… , or cpu,memory,instances_num,job_id,task_id. Which it is, is seen by
-/// the names in the first line; other columns are left out. Instances never end: the question is how many fit.
+/// The nodes file has the columns sn,cpu_milli,memory_mib,gpu,model or gpu_model,gpu_capacity_num,cpu_num,node_name.
+/// The instances file has the columns name,cpu_milli,memory_mib,num_gpu,gpu_milli[,gpu_spec][,qos], or
+/// instance_sn,app_name,cpu_request,gpu_request,memory_request,… , or cpu,memory,instances_num,job_id,task_id. The
+/// format is detected from the header row, and other columns are ignored. Instances never exit, so the simulation
+/// measures how many fit.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     skein simulate placement --nodes nodes.csv --instances instances.csv --strategy balanced\n  \
     skein simulate placement --nodes nodes.csv --instances instances.csv --fgd-protocol --seed 3 --json")]
 pub struct Args {
-    /// CSV file of the machines
+    /// CSV file listing the nodes
     #[arg(long, value_name = "FILE")]
     nodes: PathBuf,
-    /// CSV file of what they shall run
+    /// CSV file listing the instances to place
     #[arg(long, value_name = "FILE")]
     instances: PathBuf,
-    /// What makes one node better than another: spread, binpack or balanced
+    /// Placement strategy: spread, binpack or balanced
     #[arg(long, value_name = "STRATEGY", default_value_t = Strategy::Spread)]
     strategy: Strategy,
-    /// Shuffle the instances and repeat some until 130 % of all GPUs have been asked for
+    /// Shuffle the instances and repeat some of them until they request 130% of all GPUs
     #[arg(long)]
     fgd_protocol: bool,
-    /// Of the shuffle
+    /// Random seed for the shuffle
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
-    /// The figures as JSON; the same as --output json
+    /// Print the results as JSON; same as --output json
     #[arg(long)]
     json: bool,
 }

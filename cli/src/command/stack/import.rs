@@ -24,11 +24,11 @@ const PRINT_SERVICES: &str = "docker service inspect $(docker service ls -q)";
 /// The file of services that are in no stack.
 const WITHOUT_STACK: &str = "services";
 
-/// Write Compose files for the stacks of a running Swarm
+/// Generate Compose files from the stacks of a running Swarm
 ///
-/// Reads what `docker service inspect` prints, and writes one file for each stack. Labels of Traefik, Caddy and
-/// swarm-cronjob become routes and schedules. Add the output of `docker config inspect` to include the content of configs.
-/// The Swarm is not changed.
+/// Reads the output of `docker service inspect` and writes one file per stack. Traefik, Caddy and swarm-cronjob labels
+/// are converted to routes and schedules. To include the contents of configs, also pass the output of
+/// `docker config inspect`. The Swarm is not modified.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -36,11 +36,11 @@ Examples:
   docker config inspect $(docker config ls -q) > configs.json
   docker service inspect $(docker service ls -q) | skein stack import - configs.json --folder stacks")]
 pub struct ImportArgs {
-    /// Files with the output of Docker, - for standard input
+    /// Files containing the Docker output, or - for standard input
     #[arg(default_value = "-", hide_default_value = true)]
     pub files: Vec<PathBuf>,
-    /// Folder for the Compose files [default: the current one]
-    #[arg(long, value_name = "FOLDER", default_value = ".", hide_default_value = true)]
+    /// Output directory for the Compose files [default: the current directory]
+    #[arg(long, value_name = "DIR", default_value = ".", hide_default_value = true)]
     pub folder: PathBuf,
 }
 

@@ -19,17 +19,17 @@ const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 /// Only temporary keys have one.
 const TOKEN: &str = "AWS_SESSION_TOKEN";
 
-/// How the bucket with the backups is reached.
+/// Connection settings for the backup bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct BucketSettings {
-    /// URL of the S3 server that has the bucket of s3://BUCKET/FOLDER [default: Amazon's for the region]
+    /// S3 endpoint URL for s3://BUCKET/PREFIX [default: the AWS endpoint for the region]
     #[arg(long = "backup-endpoint", env = "SKEIN_MASTER_BACKUP_ENDPOINT", value_name = "URL")]
     pub endpoint: Option<String>,
-    /// Region of this bucket [default: us-east-1]
+    /// Region of the backup bucket [default: us-east-1]
     #[arg(long = "backup-region", env = "SKEIN_MASTER_BACKUP_REGION", value_name = "REGION")]
     pub region: Option<String>,
-    /// File with lines for AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY of this bucket [default: the environment
-    /// has them]
+    /// File that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the backup bucket, one per line [default: read
+    /// from the environment]
     #[arg(
         long = "backup-credentials-file",
         env = "SKEIN_MASTER_BACKUP_CREDENTIALS_FILE",
