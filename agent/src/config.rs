@@ -1,9 +1,8 @@
-//! Flags, environment and file → one checked configuration, before anything is opened.
+//! Builds a validated configuration from flags, environment variables and a file, before anything is opened.
 //!
-//! Invariant: every setting has the same name in all three places (`--data-dir`, `SKEIN_AGENT_DATA_DIR`,
-//! `data-dir = ...`). A flag takes precedence over the environment, and the environment over the file. All errors are
-//! reported at once, each with the allowed values.
-//! Deliberately not here: what the settings do.
+//! Invariant: every setting has the same name in all three sources (`--data-dir`, `SKEIN_AGENT_DATA_DIR`,
+//! `data-dir = ...`). Flags take precedence over the environment, and the environment over the file. All errors are
+//! reported together, each with the allowed values.
 
 mod amount;
 mod generic;
@@ -37,14 +36,14 @@ use crate::{
 const DEFAULT_DATA_DIR: &str = "/var/lib/skein/agent";
 const DEFAULT_SECRETS_DIR: &str = "/run/skein/secrets";
 const DEFAULT_DOCKER: &str = "unix:///var/run/docker.sock";
-/// A thread handles tens of thousands of requests a second; the other cores are for containers.
+/// One thread handles tens of thousands of requests per second; the remaining cores are left for containers.
 const DEFAULT_PROXY_THREADS_MAX: usize = 4;
 const MAX_PROXY_THREADS: usize = 256;
-/// In percent. As in Kubernetes.
+/// A percentage; the same default as in Kubernetes.
 const DEFAULT_IMAGE_DISK_LIMIT: u8 = 85;
-/// Another name of `SKEIN_AGENT_JOIN`, for machines that pools create.
+/// An alias of `SKEIN_AGENT_JOIN`, for machines that pools create.
 const POOL_JOIN: &str = "SKEIN_JOIN";
-/// Reads and writes backups of volumes. The packages install it beside the agent.
+/// The helper binary for volume backups. The packages install it in the same directory as the agent.
 const VOLUMES_PROGRAM: &str = "skein-volumes";
 const RESERVED_LABELS: &str = "io.skein.";
 
@@ -189,21 +188,21 @@ struct Settings {
     log_format: Option<LogFormat>,
 }
 
-/// The configuration of a run, as the command line asked for it.
+/// The validated configuration for `skein-agent run`.
 #[derive(Debug)]
 pub struct Config {
     pub agent: AgentConfig,
     pub runtime: DockerRuntime,
     pub log_format: LogFormat,
-    /// Joins the master on this machine at the first start.
+    /// The master on this machine, which the agent joins on first start.
     pub local: Option<LocalMaster>,
 }
 
-/// What the program is to do.
+/// The command given on the command line.
 #[derive(Debug)]
 pub enum Task {
     Run(Box<Config>),
-    /// The agent with this folder has ended for good.
+    /// Clean up after the decommissioned agent that used this data directory.
     Uninstall {
         data_dir: PathBuf,
         secrets_dir: PathBuf,
@@ -211,10 +210,10 @@ pub enum Task {
 }
 
 impl Task {
-    /// Reads the arguments, the environment, and the file that they name.
+    /// Parses the arguments, the environment and the configuration file that they specify.
     ///
     /// # Errors
-    /// Everything that is wrong, in one error.
+    /// Returns a single error that lists every invalid setting.
     pub fn parse<A: Into<OsString> + Clone>(
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Self, ConfigError> {
@@ -239,7 +238,7 @@ impl Run {
 }
 
 impl Settings {
-    /// Returns these settings, and those of `other` where these are not set.
+    /// Returns these settings, with missing ones taken from `other`.
     fn or(self, other: Self) -> Self {
         Self {
             name: self.name.or(other.name),
@@ -442,7 +441,7 @@ fn check_address(text: &str, wrong: &mut Vec<String>) -> String {
     text.to_owned()
 }
 
-/// Returns the path of another program of the same package.
+/// Returns the path of another binary from the same package.
 fn beside_this_program(name: &str) -> PathBuf {
     std::env::current_exe().map_or_else(|_| name.into(), |program| program.with_file_name(name))
 }

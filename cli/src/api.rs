@@ -1,7 +1,6 @@
-//! Typed calls to the API, one for each request that commands make, with the retry rule of each.
+//! Typed wrappers for the API calls that commands make, each with its retry policy.
 //!
-//! Invariant: each intended write has its own `request_id`, and every retry sends the same one. Lists are read page by
-//! page to the end.
+//! Invariant: each intended write has its own `request_id`, which every retry reuses. List calls fetch all pages.
 
 use std::time::Duration;
 
@@ -113,7 +112,7 @@ impl Api {
         call!(self, Repeat::Write, services.apply_service(request))
     }
 
-    /// Returns what applying `specs` and removing services (by id or name) would do to instances.
+    /// Returns what applying `specs` and removing services (by ID or name) would do to instances.
     pub async fn plan(
         &self,
         specs: Vec<ServiceSpec>,
@@ -149,7 +148,7 @@ impl Api {
             .ok_or_else(|| missing("service"))
     }
 
-    /// `to` is the generation to return to; 0 means the previous one.
+    /// `to` is the generation to roll back to; 0 means the previous one.
     pub async fn control_rollout(
         &self,
         service: &str,
@@ -298,7 +297,7 @@ impl Api {
         call!(self, Repeat::Read, pools.get_pool(request))?.pool.ok_or_else(|| missing("pool"))
     }
 
-    /// Holds the pool at this number of nodes; `None` ends the hold.
+    /// Fixes the pool at this number of nodes; `None` removes the override.
     pub async fn scale_pool(
         &self,
         pool: &str,
@@ -315,7 +314,7 @@ impl Api {
         call!(self, Repeat::Write, pools.scale_pool(request))?.pool.ok_or_else(|| missing("pool"))
     }
 
-    /// Returns the actions on a pool, newest first.
+    /// Returns the pool's actions, latest first.
     pub async fn pool_history(&self, pool: &str, limit: u32) -> Result<Vec<v1::PoolAction>, Failure> {
         let request = v1::ListPoolHistoryRequest { pool: pool.to_owned(), limit };
         Ok(call!(self, Repeat::Read, pools.list_pool_history(request))?.actions)
@@ -354,14 +353,14 @@ impl Api {
         Ok(call!(self, Repeat::Read, instances.list_instance_events(request))?.events)
     }
 
-    /// Explains the placement of an instance (by id or name), with at most `nodes` of the best nodes.
+    /// Explains the placement of an instance (by ID or name), with at most `nodes` of the best nodes.
     pub async fn explain(&self, instance: &str, nodes: u32) -> Result<v1::ExplainResponse, Failure> {
         let request =
             v1::ExplainRequest { instance: instance.to_owned(), nodes, consistency: self.consistency };
         Ok(call!(self, Repeat::Read, instances.explain(request))?)
     }
 
-    /// Returns the instances of a service and on a node, each given by id or name. Empty means all.
+    /// Returns instances, filtered by service and by node (each an ID or name). An empty filter matches all.
     pub async fn instances(&self, service: &str, node: &str) -> Result<Vec<Instance>, Failure> {
         let request = v1::ListInstancesRequest {
             service: service.to_owned(),
@@ -426,7 +425,7 @@ impl Api {
         call!(self, Repeat::Write, nodes.delete_node(request)).map(|_| ())
     }
 
-    /// Returns the newest `limit` events about a subject (empty = all), in order of time.
+    /// Returns the latest `limit` events for a subject, or for all subjects if it is empty, in chronological order.
     pub async fn events(&self, subject: &str, limit: usize) -> Result<Vec<Event>, Failure> {
         let mut request = v1::ListEventsRequest {
             subject: subject.to_owned(),
@@ -496,8 +495,8 @@ impl Api {
         call!(self, Repeat::Write, alerts.expire_silence(request)).map(drop)
     }
 
-    /// Sends a test alert, and returns the delivery error, or an empty text. It is sent only once, because a retry
-    /// would notify the receiver twice.
+    /// Sends a test alert and returns the delivery error, or an empty string on success. The call is never retried,
+    /// because that could notify the receiver twice.
     pub async fn test_receiver(&self, receiver: &str) -> Result<String, Failure> {
         let request = v1::TestReceiverRequest { receiver: receiver.to_owned() };
         Ok(call!(self, Repeat::WhenNotDone, alerts.test_receiver(request))?.problem)
@@ -518,7 +517,7 @@ impl Api {
         Ok(call!(self, Repeat::Read, usage.list_instance_usage(request))?.instances)
     }
 
-    /// Evaluates an expression over a period. Without `step` the master chooses the usual number of points.
+    /// Evaluates an expression over a time range. Without `step`, the master uses its default number of points.
     pub async fn query_metrics(
         &self,
         expression: &str,
@@ -545,7 +544,7 @@ impl Api {
         Ok(call!(self, Repeat::Read, balance.get_balance(request))?.ports)
     }
 
-    /// Returns the state of autoscaling of one service, or of all services with a policy if `service` is empty.
+    /// Returns the autoscaling status of one service, or of all services with a policy if `service` is empty.
     pub async fn autoscale_status(&self, service: &str) -> Result<Vec<v1::AutoscaleStatus>, Failure> {
         let request = v1::AutoscaleStatusRequest { service: service.to_owned() };
         Ok(call!(self, Repeat::Read, autoscale.status(request))?.services)
@@ -589,7 +588,7 @@ impl Api {
         call!(self, Repeat::Write, cluster.update_cluster_config(request))
     }
 
-    /// Rebalances one service, given by id or name, or all services if `service` is empty.
+    /// Rebalances one service, given by ID or name, or all services if `service` is empty.
     pub async fn rebalance(
         &self,
         service: &str,
@@ -605,7 +604,7 @@ impl Api {
         call!(self, Repeat::Write, cluster.rebalance(request))
     }
 
-    /// Stops the rebalancing, and returns whether one was in progress.
+    /// Stops the rebalance and returns whether one was in progress.
     pub async fn stop_rebalance(&self) -> Result<bool, Failure> {
         let request = v1::StopRebalanceRequest { request_id: request_id() };
         Ok(call!(self, Repeat::Write, cluster.stop_rebalance(request))?.stopped)

@@ -1,7 +1,7 @@
-//! The context that every command receives: connection, output, and the environment of the process.
+//! The context passed to every command: the connection, the output and the process environment.
 //!
-//! Invariant: a closed standard output ends a command that only reads, at once and quietly. A command that changes
-//! something finishes its work: `skein apply ... | head -1` applies every service.
+//! Invariant: when standard output is closed, a read-only command exits immediately and silently. A command that makes
+//! changes finishes its work, so `skein apply ... | head -1` applies every service.
 
 use std::{cell::RefCell, collections::BTreeMap, io, path::PathBuf, rc::Rc};
 
@@ -15,9 +15,9 @@ pub struct App {
     pub format: Format,
     /// Environment variables of the process.
     pub environment: BTreeMap<String, String>,
-    /// Base folder of relative paths.
+    /// Base directory for relative paths.
     pub folder: PathBuf,
-    /// The context that the command line names.
+    /// The context specified on the command line.
     pub context: Option<String>,
     interrupt_note: RefCell<String>,
 }
@@ -34,7 +34,7 @@ impl App {
         Self { api, terminal, format, environment, folder, context, interrupt_note: RefCell::default() }
     }
 
-    /// Sets the message that Ctrl-C shows from now on; empty = none.
+    /// Sets the message to show on Ctrl-C. An empty string clears it.
     pub fn on_interrupt(&self, note: String) {
         self.interrupt_note.replace(note);
     }
@@ -61,10 +61,10 @@ impl App {
         Ok(self.terminal.print(&output::render_one(item, self.format))?)
     }
 
-    /// Reports what a command changed: the object itself with `-o json|yaml|name`, else a sentence.
+    /// Reports what a command changed: the object itself with `-o json|yaml|name`, otherwise a sentence.
     ///
     /// # Errors
-    /// When standard output cannot be written, unless its reader has gone away.
+    /// When standard output cannot be written, unless the reader closed the pipe.
     pub fn print_done<T: Row>(&self, item: &T, sentence: &str) -> Result<(), Failure> {
         match self.format {
             Format::Table | Format::Wide if self.terminal.quiet => Ok(()),
@@ -84,11 +84,11 @@ impl App {
         }
     }
 
-    /// Runs a command that reads until it is interrupted, and ends it when the reader of standard output has gone away.
-    /// Such a command may write nothing for hours, so it would not notice a closed pipe by itself.
+    /// Runs a command that streams until it is interrupted, and stops it when the reader closes standard output. Such a
+    /// command may write nothing for hours, so it would not otherwise notice the closed pipe.
     ///
     /// # Errors
-    /// Whatever `reading` ends with, or that standard output is closed.
+    /// When `reading` fails or standard output is closed.
     pub async fn while_read<T>(
         &self,
         reading: impl Future<Output = Result<T, Failure>>,

@@ -1,7 +1,7 @@
-//! The command line: the options that all commands have, and the help of `skein` itself.
+//! The command-line definition: global options and the top-level help.
 //!
-//! Invariant: a wrong flag or value ends with exit code 64 and a message that lists what is allowed. Help is a result
-//! and ends with 0.
+//! Invariant: an invalid flag or value exits with code 64 and a message that lists what is allowed. Help exits with
+//! code 0.
 
 use std::time::Duration;
 
@@ -161,7 +161,7 @@ mod tests {
         assert!(refused.is_empty(), "{}", refused.join("\n"));
     }
 
-    /// Compares the help texts with the reviewed ones in `help.txt`; `BLESS=1` rewrites that file.
+    /// Compares the help output with the reviewed version in `help.txt`; `BLESS=1` rewrites that file.
     #[test]
     fn help_is_as_it_was_agreed() {
         let mut text = format!("$ skein\n{OVERVIEW}\n");

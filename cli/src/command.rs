@@ -120,7 +120,7 @@ pub enum Command {
 /// Runs a command that needs the cluster.
 ///
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Apply(args) => Box::pin(apply::run(app, args)).await,
@@ -166,7 +166,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     }
 }
 
-/// Adds the most similar existing name to a failure about an object that does not exist.
+/// Adds the most similar existing name to a not-found error.
 pub async fn with_suggestion(app: &App, failure: Failure) -> Failure {
     let Failure::Refused(mut refusal) = failure else { return failure };
     if let Some(missing) = &mut refusal.missing
@@ -199,10 +199,10 @@ pub async fn not_found(app: &App, kind: Kind, name: &str) -> Failure {
     Failure::Failed(format!("there is no {what} {name}{suggestion}\nnext: skein {what} ls"))
 }
 
-/// Runs an action on each of several objects. A failure is shown at once and does not stop the others.
+/// Runs an action on each object. A failure is reported immediately and does not stop the remaining actions.
 ///
 /// # Errors
-/// The only failure, or how many there were.
+/// Returns the failure if there is only one, and otherwise the number of failures.
 pub async fn each<T, F, Fut>(app: &App, names: &[String], act: F) -> Result<Vec<T>, Failure>
 where
     F: Fn(String) -> Fut,

@@ -1,10 +1,10 @@
-//! Completes command lines for shells: commands, options, and the names of what exists in the cluster.
+//! Shell completion for commands, options and the names of cluster objects.
 //!
-//! A shell runs `skein` with [`VARIABLE`] set and receives the candidates from clap_complete. The protocol between
-//! script and program may change with each version of clap_complete. A script that users store in a file therefore only
-//! asks the installed program for the current script (see [`script`]).
+//! A shell runs `skein` with [`VARIABLE`] set and receives the candidates from clap_complete. The protocol between the
+//! script and the binary may change with each version of clap_complete, so the script that users save only requests the
+//! current script from the installed binary (see [`script`]).
 //!
-//! Invariant: if the cluster does not answer in time, there are no names to complete, and the shell shows no error.
+//! Invariant: if the cluster does not respond in time, no names are offered and the shell shows no error.
 
 use std::{collections::BTreeMap, env, ffi::OsStr, time::Duration};
 
@@ -23,7 +23,7 @@ const VARIABLE: &str = "SKEIN_COMPLETE";
 /// Time limit for fetching names. It is short, because the user has pressed Tab and is waiting.
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
-/// Prints the candidates and ends the process if a shell asked for a completion. Otherwise returns.
+/// Prints the candidates and exits the process if a shell requested completion. Otherwise returns.
 pub fn answer_shell(skein: fn() -> clap::Command) {
     CompleteEnv::with_factory(skein).var(VARIABLE).complete();
 }

@@ -1,4 +1,4 @@
-//! Reads the Compose files that a command names, from disk or standard input.
+//! Reads the Compose files given to a command, from disk or standard input.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use crate::{app::App, failure::Failure, files};
 /// Reads and merges the files, and prints their warnings.
 ///
 /// # Errors
-/// When a file cannot be read, or is wrong.
+/// When a file cannot be read or is invalid.
 pub fn read(app: &App, files: &[PathBuf], stack: Option<&str>) -> Result<Stack, Failure> {
     let mut sources = Vec::with_capacity(files.len());
     for file in files {

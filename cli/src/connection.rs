@@ -1,7 +1,7 @@
-//! Opens connections to masters: encrypted, in plain text, or through a master's own socket.
+//! Opens connections to masters over TLS, in plaintext, or through a master's local socket.
 //!
-//! Invariant: a token is sent only over an encrypted connection whose master has proved that it belongs to the cluster.
-//! Deliberately not here: which masters and which login a command uses (`target`), and failover (`masters`).
+//! Invariant: a token is sent only over an encrypted connection to a master that has proved that it belongs to the
+//! cluster. See `target` for choosing the masters and credentials, and `masters` for failover.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// Longer than a master on the same continent needs to answer a SYN.
+/// Longer than a master on the same continent needs to respond to a SYN.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A dead connection is detected within twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
-/// Addresses of sockets on this machine begin with it.
+/// The prefix of local socket addresses.
 const SOCKET: &str = "unix:/";
-/// The part of the TLS library's message that says that the certificate was signed by another cluster.
+/// The part of the TLS library's message that indicates that the certificate was signed by another cluster.
 const OTHER_CLUSTER: &str = "UnknownIssuer";
 
 /// A connection whose calls carry the user's token.
@@ -40,7 +40,7 @@ impl Interceptor for Bearer {
     }
 }
 
-/// How a command proves who its user is, and recognises the cluster.
+/// The credentials with which a command authenticates its user and verifies the cluster.
 #[derive(Clone, Default)]
 pub struct Access {
     pin: Option<Digest>,
@@ -49,10 +49,10 @@ pub struct Access {
 }
 
 impl Access {
-    /// Encrypted connections to the cluster with this pin. Without a token only public calls are answered.
+    /// Uses encrypted connections to the cluster with this pin. Without a token, only public calls succeed.
     ///
     /// # Errors
-    /// When the TLS library refuses the settings.
+    /// When the TLS library rejects the settings.
     pub fn encrypted(pin: Digest, token: Option<&TokenText>) -> Result<Self, String> {
         let trust = Trust::cluster(pin).map_err(|error| error.to_string())?;
         let header = token.map(|token| MetadataValue::try_from(format!("Bearer {token}")));
@@ -69,17 +69,17 @@ impl Access {
         self.bearer.0.is_some()
     }
 
-    /// What identifies the cluster; `None` = connections are not encrypted.
+    /// The cluster's pin, or `None` if connections are not encrypted.
     pub const fn pin(&self) -> Option<Digest> {
         self.pin
     }
 
-    /// What identifies the cluster from now on, if a master has proved that the cluster key was replaced.
+    /// The cluster's new pin, if a master has proved that the cluster key was rotated.
     pub fn successor(&self) -> Option<Digest> {
         self.trust.successor()
     }
 
-    /// Whether a connection to this address sends plain text over the network.
+    /// Whether a connection to this address sends plaintext over the network.
     pub fn is_plain(&self, address: &str) -> bool {
         self.trust.is_plain() && !is_socket(address)
     }
@@ -126,7 +126,7 @@ pub async fn expects_encryption(address: &str) -> bool {
     }
 }
 
-/// Says what a message of the TLS library means for the user.
+/// Translates a message from the TLS library into an explanation for the user.
 fn explained(reason: String) -> String {
     if reason.contains(OTHER_CLUSTER) {
         "it belongs to another cluster than your login".to_owned()

@@ -1,8 +1,7 @@
-//! Reads and writes the file of contexts. A context is a name for a cluster, with its masters and the login.
+//! Reads and writes the contexts file. A context stores a cluster's master addresses and credentials under a name.
 //!
 //! The file is TOML: `current = "prod"` and `[contexts.prod] masters = ["m1:7070", ...]`. `skein login` adds `pin` and
-//! `token`.
-//! Invariant: only the user can read a file with a token, and no command shows the token.
+//! `token`. Invariant: a file that contains a token is readable only by its owner, and no command shows the token.
 
 use std::{
     collections::BTreeMap,
@@ -29,15 +28,15 @@ pub struct Contexts {
     contexts: BTreeMap<String, Context>,
 }
 
-/// One cluster.
+/// The connection settings for one cluster.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
     pub masters: Vec<String>,
-    /// What identifies the cluster, in hexadecimal digits. Without it connections are not encrypted.
+    /// The cluster's pin in hexadecimal. Without it, connections are not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin: Option<String>,
-    /// `skt_...`
+    /// The API token (`skt_...`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
 }
@@ -48,7 +47,7 @@ impl Context {
     }
 }
 
-/// Returns the path of the file: `SKEIN_CONTEXTS`, else a path below `XDG_CONFIG_HOME` or `~/.config`.
+/// Returns the file's path: `SKEIN_CONTEXTS` if set, otherwise a path under `XDG_CONFIG_HOME` or `~/.config`.
 pub fn path(environment: &BTreeMap<String, String>) -> PathBuf {
     let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty());
     if let Some(path) = variable("SKEIN_CONTEXTS") {
@@ -84,7 +83,7 @@ impl Contexts {
         self.contexts.get(name).map(Some).ok_or_else(|| self.unknown(name))
     }
 
-    /// Returns the context that has one of these masters; of several, the current one.
+    /// Returns a context that contains one of these masters, preferring the current context.
     pub fn with_master(&self, masters: &[String]) -> Option<Context> {
         let current = self.current.as_ref().and_then(|name| self.contexts.get(name));
         let mut all = current.into_iter().chain(self.contexts.values());
@@ -99,7 +98,8 @@ impl Contexts {
         Ok(())
     }
 
-    /// Adds or replaces a context. It becomes current if no other is. Other addresses of the same cluster keep the login.
+    /// Adds or replaces a context, and makes it current if there is no current context. Changing the addresses of the
+    /// same cluster keeps its credentials.
     pub fn add(&mut self, name: &str, masters: Vec<String>) {
         let known = self.contexts.remove(name).filter(|known| known.has_one_of(&masters));
         self.contexts.insert(name.to_owned(), Context { masters, ..known.unwrap_or_default() });
@@ -114,8 +114,8 @@ impl Contexts {
         Ok(())
     }
 
-    /// Stores a login and makes it current. Returns the name of the context: the given one, else that of the same
-    /// cluster, else the host or the address of its first master.
+    /// Stores credentials and makes their context current. Returns the context's name: the given name, or the name of
+    /// an existing context for the same cluster, or the host or address of the first master.
     pub fn log_in(&mut self, name: Option<&str>, context: Context) -> String {
         let find = |is_same: &dyn Fn(&Context) -> bool| {
             self.contexts.iter().find(|(_, known)| is_same(known)).map(|(name, _)| name.clone())
@@ -133,7 +133,7 @@ impl Contexts {
         name
     }
 
-    /// Knows a cluster by its new pin from now on. Returns whether a context had the former one.
+    /// Replaces a cluster's old pin with its new one. Returns whether any context had the old pin.
     pub fn follow(&mut self, former: Digest, new: Digest) -> bool {
         let (former, mut found) = (former.to_string(), false);
         for context in self.contexts.values_mut() {

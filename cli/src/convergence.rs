@@ -1,8 +1,8 @@
 //! Describes in one line how far a service is from its desired state.
 //!
 //! Invariant: the code is pure. A service has converged when the desired number of instances of the current generation
-//! is Ready, no older instance is wanted, and none is still stopping. A global service does not wait for nodes that are
-//! down.
+//! is Ready, no older instance is desired, and none is still stopping. A global service does not wait for nodes that
+//! are down.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use crate::failure::{Obstacle, Unreached};
 pub struct GoalStatus {
     pub text: String,
     pub reached: bool,
-    /// Reached only because no instances are planned, which may also mean that planning has not begun.
+    /// The goal is met only because no instances are planned, which can also mean that planning has not started.
     pub doubtful: bool,
     /// Set when the goal cannot be reached without action by the user.
     pub stuck: Option<Unreached>,
@@ -91,7 +91,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
     GoalStatus { doubtful: desired == 0 && is_global(service), stuck, ..GoalStatus::new(text, reached) }
 }
 
-/// After a restore the masters change nothing until a user ends the recovery.
+/// After a restore the masters change nothing until a user finishes the recovery.
 fn waits_for_recovery(name: &str, service: &Service) -> Option<GoalStatus> {
     let readiness = service.status.as_ref()?.readiness.as_ref()?;
     if readiness.reason != "RecoveryOpen" {
@@ -123,14 +123,14 @@ fn follow(down: &[String], closed: &[String]) -> String {
     describe(down, "is down", "are down") + &describe(closed, "accepts nothing new", "accept nothing new")
 }
 
-/// Whether the rollout of the newest spec is over.
+/// Whether the rollout of the latest spec has finished.
 fn has_completed(service: &Service) -> bool {
     service.rollout.as_ref().is_some_and(|rollout| {
         rollout.phase() == RolloutPhase::Completed && rollout.generation >= service.generation
     })
 }
 
-/// Explains why a rollout does not continue by itself, and names the command that continues it.
+/// Explains why a rollout does not continue automatically, and suggests the command that continues it.
 fn stuck(name: &str, generation: u64, service: &Service) -> Option<Unreached> {
     let rollout = service.rollout.as_ref()?;
     let (obstacle, message, next) = match rollout.phase() {

@@ -14,7 +14,7 @@ const IDENTITIES: [&str; 5] = ["target", "container_port", "name", "source", "se
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Difference {
-    /// `container.environment.MODE`, `ports[80].published_port`.
+    /// The field path, such as `container.environment.MODE` or `ports[80].published_port`.
     pub field: String,
     /// `None` if it was not set.
     pub from: Option<Value>,

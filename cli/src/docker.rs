@@ -1,4 +1,4 @@
-//! Translates command lines of Docker's CLI into Skein's, and accepts options that have no effect here.
+//! Translates Docker CLI commands into their Skein equivalents, and accepts options that have no effect here.
 //!
 //! Invariant: a command line is translated only if Skein cannot parse it.
 

@@ -1,7 +1,7 @@
-//! All failures that a command can end with, their messages and their exit codes.
+//! The errors that a command can fail with, including their messages and exit codes.
 //!
-//! Invariant: every failure names the object, the cause and, if there is one, the next command to run.
-//! Exit codes: 1 failed, 2 accepted but not reached, 64 usage or file errors, 69 no master reachable.
+//! Invariant: every error states the object, the cause and, if there is one, the next command to run. Exit codes: 1
+//! failure, 2 accepted but not completed, 64 usage or file error, 69 no master reachable.
 
 use std::{fmt, io, time::Duration};
 
@@ -25,13 +25,13 @@ pub enum Failure {
     Usage(String),
     /// A Compose file is invalid.
     File(Vec<Diagnostic>),
-    /// No master answered.
+    /// No master responded.
     Unreachable(Vec<Attempt>),
-    /// The master that answered does not belong to a cluster yet.
+    /// The master that responded does not belong to a cluster yet.
     NotFormed { address: String, name: String },
-    /// Masters answered, but none could complete the request within the timeout.
+    /// Masters responded, but none could complete the request within the timeout.
     GaveUp { after: Duration, last: Attempt, is_read: bool, outcome_unknown: bool },
-    /// The cluster refused the request.
+    /// The cluster rejected the request.
     Refused(Refusal),
     /// The cluster accepted the request, but did not reach the desired state.
     NotConverged(Vec<Unreached>),
@@ -47,7 +47,7 @@ pub enum Failure {
     Output(io::Error),
 }
 
-/// A master that was tried, and why it could not answer.
+/// A master that was tried, and why the attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
     pub address: String,
@@ -126,10 +126,10 @@ pub struct Refusal {
 /// An object that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
-    /// The kind as the API names it, such as `service`.
+    /// The kind as spelled by the API, such as `service`.
     pub kind: String,
     pub name: String,
-    /// `did you mean shop_web?`
+    /// A hint such as `did you mean shop_web?`
     pub suggestion: Option<String>,
 }
 
@@ -160,7 +160,7 @@ impl From<Status> for Refusal {
 }
 
 impl Refusal {
-    /// The refusal of a master that closed a plain connection.
+    /// The error for a master that closed a plaintext connection.
     pub fn needs_encryption() -> Self {
         let message = "the master expects an encrypted connection: log in with skein login";
         Status::unauthenticated(message).into()
@@ -301,12 +301,12 @@ impl Failure {
         }
     }
 
-    /// Whether the command ends without a message.
+    /// Whether the command exits without a message.
     pub fn is_silent(&self) -> bool {
         matches!(self, Self::Changes | Self::Command(_)) || self.is_closed_output()
     }
 
-    /// Returns whether the reader of standard output went away, as `head` does. This is not an error.
+    /// Returns whether the reader closed standard output, as `head` does. This is not an error.
     pub fn is_closed_output(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }

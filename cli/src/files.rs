@@ -1,7 +1,7 @@
 //! Reads the files that are given to a command, each up to a size limit.
 //!
-//! Invariant: a regular file that is too large is refused before it is read. A pipe or device has no known size, so
-//! reading stops at the limit. The message names the limit.
+//! Invariant: a regular file that is too large is rejected before it is read. A pipe or device has no known size, so
+//! reading stops at the limit. The message states the limit.
 
 use std::{
     fs::File,
@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-/// Size limit of hand-written files: Compose files, and files of pools, alerts and contexts.
+/// Size limit for hand-written files: Compose, pool, alert and context files.
 pub const MAX_TEXT_BYTES: u64 = 16 << 20;
 
 /// Reads a whole file of at most `limit` bytes.
@@ -33,7 +33,7 @@ pub fn read_text(path: &Path, limit: u64) -> io::Result<String> {
     text(read(path, limit)?)
 }
 
-/// Reads a FILE argument: `-` is standard input, and a relative path starts at `folder`.
+/// Reads a FILE argument: `-` is standard input, and a relative path is resolved against `folder`.
 ///
 /// # Errors
 /// As [`read`].

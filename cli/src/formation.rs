@@ -1,7 +1,7 @@
-//! Detects masters that cannot answer because they do not belong to a cluster yet.
+//! Detects masters that cannot serve requests because they do not belong to a cluster yet.
 //!
-//! Invariant: this ends a command only if every given master has answered or refused the connection, and at least one
-//! of them waits to be added to a cluster. If a master is slow or its answer is unclear, the command continues.
+//! Invariant: a command is aborted only if every given master has responded or refused the connection, and at least one
+//! is waiting to be added to a cluster. If a master is slow or its response is ambiguous, the command continues.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{api, connection::Access, failure::Failure, masters::Masters};
 
-/// The masters are asked only if the command takes longer than this.
+/// The masters are queried only if the command takes longer than this.
 const ASK_AFTER: Duration = Duration::from_millis(300);
 /// Shorter than the connect timeout, so that a master that does not respond at all counts as slow, not as unreachable.
 const ANSWER_WITHIN: Duration = Duration::from_millis(900);
@@ -23,7 +23,7 @@ enum Answer {
     Other,
 }
 
-/// Returns why the masters cannot answer. Never completes while they might still answer.
+/// Returns why the masters cannot serve requests. Never completes while they still might.
 pub async fn is_missing(masters: &Masters) -> Failure {
     sleep(ASK_AFTER).await;
     let answers = join_all(masters.addresses().iter().map(|address| ask(masters.access(), address))).await;

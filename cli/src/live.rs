@@ -1,7 +1,7 @@
 //! Implements `--watch` for lists: fetches the list again whenever something in it may have changed.
 //!
 //! Invariant: a list is always fetched in the same way, with or without `--watch`; watches only trigger the next fetch.
-//! On a terminal the list is redrawn in place, elsewhere only changed rows are written.
+//! On a terminal the list is redrawn in place; otherwise, only changed rows are written.
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
@@ -32,7 +32,7 @@ pub enum Source {
 /// Prints the list once, or until it is interrupted.
 ///
 /// # Errors
-/// Whatever fetching or printing ends with.
+/// When fetching or printing fails.
 pub async fn list<T, F, Fut>(app: &App, watch: bool, source: Source, fetch: F) -> Result<(), Failure>
 where
     T: Row,

@@ -1,7 +1,7 @@
 //! The `skein` command.
 //!
-//! Invariant: this crate reaches a cluster only through the public API.
-//! Deliberately not here: Compose files (`cli/compose`), tables and JSON (`cli/output`), replays (`cli/simulate`).
+//! Invariant: this crate reaches a cluster only through the public API. See `cli/compose` for Compose files,
+//! `cli/output` for tables and JSON, and `cli/simulate` for simulations.
 
 mod api;
 mod app;

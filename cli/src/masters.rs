@@ -1,8 +1,7 @@
-//! Connects to the masters, and fails over to the next one when a master cannot answer.
+//! Connects to the masters, and fails over to the next one when a master is unavailable.
 //!
-//! Invariant: a retry of a write sends the same body and therefore the same `request_id`. A request without an id is
-//! retried only if it certainly had no effect.
-//! Deliberately not here: the requests (`api`), and streams that resume (`watch`).
+//! Invariant: a retried write sends the same body and therefore the same `request_id`. A request without an ID is
+//! retried only if it definitely had no effect. See `api` for the requests, and `watch` for resumable streams.
 
 use std::{
     cell::{Cell, RefCell},
@@ -28,9 +27,9 @@ pub const DEFAULT_PORT: u16 = 7070;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum timeout of a write. A master without a leader reports that within two seconds.
 const LAST_WRITE: Duration = Duration::from_secs(3);
-/// How long skein retries when no master answers at all, because masters that have just been started need this time.
+/// How long skein retries when no master responds at all. Masters that have just started need this long.
 const FIRST_CONTACT: Duration = Duration::from_secs(2);
-/// After this time the user is told why there is no answer yet.
+/// After this time, the user is told why there is no response yet.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ pub enum Repeat {
     Write,
     /// A change that may take long. A retry continues it instead of starting it again.
     Resumable,
-    /// Retried only if it certainly had no effect.
+    /// Retried only if it definitely had no effect.
     WhenNotDone,
 }
 
@@ -56,18 +55,18 @@ pub struct Masters {
     current: Cell<usize>,
     access: Access,
     channels: RefCell<BTreeMap<usize, Connection>>,
-    /// Masters that accepted a plain connection, and whether they may still turn out to expect an encrypted one.
+    /// Masters that accepted a plaintext connection, and whether they may still turn out to expect an encrypted one.
     plain: RefCell<BTreeMap<String, bool>>,
-    /// Whether any master has answered since the command began.
+    /// Whether any master has responded since the command started.
     reached: Cell<bool>,
     patience: Duration,
     notice: Notice,
 }
 
-/// Parses `host`, `host:port` or `http://host:port`, and returns `host:port`. `unix:/path` stays as it is.
+/// Parses `host`, `host:port` or `http://host:port`, and returns `host:port`. `unix:/path` is returned unchanged.
 ///
 /// # Errors
-/// What is wrong with the text.
+/// When the address is invalid.
 pub fn parse_address(text: &str) -> Result<String, String> {
     let bare = text.trim();
     if is_socket(bare) {
@@ -92,11 +91,11 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     Ok(address)
 }
 
-/// What the client does with an error answer.
+/// What the client does with an error response.
 enum NextStep {
     /// The error is final and is shown to the user.
     Final,
-    /// Another master, or the same one later, may answer differently.
+    /// Another master, or the same one later, may respond differently.
     Again { reason: String, outcome_unknown: bool, connection_lost: bool, pause: Option<Duration> },
 }
 
@@ -151,7 +150,7 @@ impl Masters {
         self.patience
     }
 
-    /// Returns a connection to the master that answered last, or else to the next one that is reachable.
+    /// Returns a connection to the master that last responded, or else to the next one that is reachable.
     ///
     /// # Errors
     /// When this master is not reachable. The next call tries the next master.
@@ -181,14 +180,14 @@ impl Masters {
         }
     }
 
-    /// Switches to the next master, because the current one cannot help.
+    /// Switches to the next master after the current one has failed.
     pub fn move_on(&self) {
         let index = self.current.get();
         self.channels.borrow_mut().remove(&index);
         self.current.set((index + 1) % self.addresses.len().max(1));
     }
 
-    /// Checks once whether a master that has never answered expects an encrypted connection.
+    /// Checks once whether a master that has never responded expects an encrypted connection.
     async fn check_encryption(&self, address: &str) -> Result<(), Failure> {
         let may_be = !self.reached.get() && self.plain.borrow_mut().get_mut(address).is_some_and(mem::take);
         if may_be && expects_encryption(address).await {
@@ -197,10 +196,10 @@ impl Masters {
         Ok(())
     }
 
-    /// Retries a request until an answer is final.
+    /// Retries a request until it gets a final response.
     ///
     /// # Errors
-    /// The error with which the cluster refused the request, or that no master could be reached.
+    /// When the cluster rejects the request, or no master is reachable.
     pub async fn call<T, F, Fut>(&self, repeat: Repeat, ask: F) -> Result<T, Failure>
     where
         F: Fn(Connection) -> Fut,
@@ -270,7 +269,7 @@ impl Masters {
     }
 }
 
-/// The retries of one request.
+/// The retry state of one request.
 pub struct Search<'a> {
     masters: &'a Masters,
     repeat: Repeat,
@@ -300,10 +299,10 @@ impl<'a> Search<'a> {
         self.masters.patience.saturating_sub(self.began.elapsed())
     }
 
-    /// Records that a master could not help. Waits if all masters have been tried.
+    /// Records a failed attempt. Waits if all masters have been tried.
     ///
     /// # Errors
-    /// When the timeout has passed, or the master expects an encrypted connection.
+    /// When the timeout has expired, or the master expects an encrypted connection.
     pub async fn pause(&mut self, attempt: Attempt, asked: Option<Duration>) -> Result<(), Failure> {
         self.masters.check_encryption(&attempt.address).await?;
         let cut_short = self.left().is_zero() && self.tried.contains_key(&attempt.address);

@@ -1,7 +1,6 @@
 //! Waits until the cluster has reached the desired state, and shows the progress.
 //!
-//! Invariant: this code only watches. Ending the command early (Ctrl-C, `--detach`, the timeout) changes nothing in the
-//! cluster.
+//! Invariant: this code only watches. Exiting early (Ctrl-C, `--detach`, the timeout) changes nothing in the cluster.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,7 +25,7 @@ use crate::{
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum time between two checks, because some changes are not visible in any instance.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// Without a terminal, progress is written at most once a second, except for the last line.
+/// Without a terminal, progress is written at most once per second, except for the last line.
 const LINE_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a global service without instances may still be waiting for its first plan.

@@ -17,7 +17,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// The exit code that shells report for a command that Ctrl-C ended.
+/// The exit code that shells report for a command interrupted by Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// Runs the command line of this process and returns its exit code.

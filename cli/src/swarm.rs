@@ -1,8 +1,8 @@
-//! Turns the services of a running Swarm, as `docker service inspect` prints them, into Compose files.
+//! Converts the `docker service inspect` output of a running Swarm into Compose files.
 //!
-//! Invariant: the code is pure. Values that Docker filled in by itself are left out, so that a file looks as its author
-//! would write it. A dollar sign is doubled, because it would otherwise start a variable.
-//! Deliberately not here: reading the input and writing the files (`command/stack/import`).
+//! Invariant: the code is pure. Defaults that Docker filled in are omitted, so that the result looks hand-written.
+//! Dollar signs are escaped by doubling, because they would otherwise start a variable. See `command/stack/import` for
+//! reading the input and writing the files.
 
 mod container;
 mod deploy;
@@ -16,7 +16,7 @@ use skein_compose::foreign_labels;
 
 use self::json::{Section, text};
 
-/// The label with which `docker stack deploy` marks everything of a stack.
+/// The label that `docker stack deploy` sets on all objects of a stack.
 const NAMESPACE: &str = "com.docker.stack.namespace";
 /// The label with the image as it was written, without the digest that Docker adds.
 const IMAGE: &str = "com.docker.stack.image";
@@ -24,11 +24,11 @@ const IMAGE: &str = "com.docker.stack.image";
 /// A stack of the Swarm.
 #[derive(Debug, PartialEq)]
 pub struct SwarmStack {
-    /// Empty for services that were created one by one.
+    /// Empty for services that were created individually, outside a stack.
     pub name: String,
     /// The Compose file.
     pub document: Json,
-    /// What the file cannot say, and the user has to do.
+    /// Manual steps for settings that the file cannot express.
     pub notes: Vec<String>,
 }
 
@@ -44,10 +44,10 @@ struct Shared {
 /// The configs of the Swarm by name.
 type Configs<'a> = BTreeMap<&'a str, &'a Json>;
 
-/// Returns one file for each stack, in the order of their names.
+/// Returns one file for each stack, sorted by name.
 ///
 /// # Errors
-/// When an object is neither a service, a config, a secret nor a network of a Swarm.
+/// When an object is not a Swarm service, config, secret or network.
 pub fn stacks(objects: &[Json]) -> Result<Vec<SwarmStack>, String> {
     let mut services = BTreeMap::<&str, Vec<&Json>>::new();
     let mut configs = Configs::new();

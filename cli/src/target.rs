@@ -1,4 +1,4 @@
-//! Chooses the masters that a command talks to, and the login for them.
+//! Chooses the masters that a command talks to, and the credentials for them.
 //!
 //! Invariant: a token from the contexts file is sent only to the cluster that it was stored with.
 
@@ -19,13 +19,13 @@ const SOCKETS: &str = "/run/skein";
 pub const PIN: &str = "SKEIN_CLUSTER_PIN";
 const TOKEN: &str = "SKEIN_TOKEN";
 
-/// The masters of a command, and how it connects to them.
+/// The masters that a command uses, and how it connects to them.
 pub struct Target {
     pub addresses: Vec<String>,
     pub access: Access,
 }
 
-/// Returns the masters or the context from the options `--master` and `--context`, or else from variables.
+/// Returns the masters or the context specified by `--master` and `--context`, or otherwise by environment variables.
 pub fn named(
     masters: Vec<String>,
     context: Option<String>,
@@ -41,12 +41,12 @@ pub fn named(
     }
 }
 
-/// Uses these masters, else those of the context, else a master on this machine.
+/// Uses the given masters, falling back to the context's masters and then to a master on this machine.
 ///
-/// The login comes from the environment, else from the context that has these masters.
+/// Credentials come from the environment, or otherwise from the context that has these masters.
 ///
 /// # Errors
-/// When an address, the context, the pin or the token is wrong.
+/// When an address, the context, the pin or the token is invalid.
 pub fn choose(
     masters: &[String],
     context: Option<&str>,
@@ -79,12 +79,12 @@ pub fn this_machine() -> Target {
 }
 
 /// # Errors
-/// When one of the addresses is wrong.
+/// When one of the addresses is invalid.
 pub fn parse(addresses: &[String]) -> Result<Vec<String>, Failure> {
     addresses.iter().map(|text| parse_address(text)).collect::<Result<_, _>>().map_err(Failure::Usage)
 }
 
-/// Returns the socket of a master on this machine, if this user may open one, else its usual port.
+/// Returns the socket of a master on this machine, if this user can open one, and otherwise the default port.
 fn of_this_machine(folder: &Path) -> String {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut sockets: Vec<_> =

@@ -54,7 +54,7 @@ impl Terminal {
         self.print(&format!("{text}\n"))
     }
 
-    /// Writes a list, cut to the width of the terminal.
+    /// Writes a list, truncated to the width of the terminal.
     ///
     /// # Errors
     /// When standard output is closed or full.
@@ -62,8 +62,7 @@ impl Terminal {
         self.print(&output::render(items, format, text::now(), self.width.filter(|_| self.out_is_terminal)))
     }
 
-    /// Returns once the reader of standard output has gone away, as `head` does. Never returns for a terminal or a
-    /// file.
+    /// Returns once the reader closes standard output, as `head` does. Never returns for a terminal or a file.
     pub async fn closed(&self) {
         // The pipe is opened a second time, because polling needs non-blocking mode, and that must not be set on the
         // standard output that the shell shares. Opening fails for anything that is not a pipe.

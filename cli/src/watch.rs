@@ -1,8 +1,8 @@
 //! A watch that continues on another master when its connection breaks.
 //!
-//! Invariant: after a break the watch resumes after the last revision that it delivered, so no change is lost or
-//! repeated. It starts again with a full snapshot only if the masters no longer keep that revision, and then reports
-//! this to its reader.
+//! Invariant: after a disconnect, the watch resumes after the last revision that it delivered, so no change is lost or
+//! repeated. It restarts with a full snapshot only if the masters no longer retain that revision, and then reports this
+//! to its reader.
 
 use std::collections::VecDeque;
 
@@ -85,7 +85,7 @@ impl<'a, S: Subject> Watch<'a, S> {
     /// Returns the next change. Cancel-safe: the future may be dropped and the method called again at any time.
     ///
     /// # Errors
-    /// The error with which the cluster refused the watch, or that no master was reachable within the timeout.
+    /// When the cluster rejects the watch, or no master is reachable within the timeout.
     pub async fn next(&mut self) -> Result<News<S::Item>, Failure> {
         loop {
             if let Some(news) = self.ready.pop_front() {
@@ -114,8 +114,8 @@ impl<'a, S: Subject> Watch<'a, S> {
         self.revision
     }
 
-    /// Returns the next change, or `None` at the deadline. Changes that have already arrived are returned after the
-    /// deadline, too, so that a slow reader does not fall further and further behind.
+    /// Returns the next change, or `None` at the deadline. Changes that have already arrived are returned even after
+    /// the deadline, so that a slow reader does not fall further and further behind.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -195,7 +195,7 @@ fn is_gone(change: i32) -> bool {
 
 /// All services.
 pub struct Services;
-/// Instances of a service and on a node. Empty means all.
+/// Instances, filtered by service and by node. An empty filter matches all.
 #[derive(Debug, Clone, Default)]
 pub struct Instances {
     pub service: String,

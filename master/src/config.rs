@@ -1,9 +1,8 @@
-//! Builds one checked configuration from flags, environment variables and a file, before any port is opened.
+//! Builds a validated configuration from flags, environment variables and a file, before any port is opened.
 //!
-//! Invariant: every setting has the same name in all three places (`--api-address`, `SKEIN_MASTER_API_ADDRESS`,
+//! Invariant: every setting has the same name in all three sources (`--api-address`, `SKEIN_MASTER_API_ADDRESS`,
 //! `api-address = ...`). A flag takes precedence over the environment, and the environment over the file. All invalid
-//! settings are reported at once, each with the allowed values.
-//! Deliberately not here: what the settings do.
+//! settings are reported together, each with the allowed values.
 
 use std::{
     ffi::OsString,
@@ -181,13 +180,13 @@ struct Settings {
     insecure: Option<bool>,
 }
 
-/// How this master takes part in a secured cluster.
+/// How this master participates in a secured cluster.
 struct Joining {
     key: KeySource,
     join: Option<Join>,
 }
 
-/// A duration as people write it: `150ms`, `10s`, `2m`.
+/// A human-readable duration: `150ms`, `10s`, `2m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Span(Duration);
 
@@ -206,14 +205,14 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-/// The settings of a master that runs.
+/// The validated configuration for `skein-master run`.
 #[derive(Debug)]
 pub struct Config {
     pub master: MasterConfig,
     pub log_format: LogFormat,
 }
 
-/// The command that was given on the command line.
+/// The command given on the command line.
 #[derive(Debug)]
 pub enum Task {
     Run(Box<Config>),
@@ -223,10 +222,10 @@ pub enum Task {
 }
 
 impl Task {
-    /// Reads the arguments, the environment and the configuration file that they name.
+    /// Parses the arguments, the environment and the configuration file that they specify.
     ///
     /// # Errors
-    /// Lists everything that is wrong.
+    /// Returns a single error that lists every invalid setting.
     pub fn parse<A: Into<OsString> + Clone>(
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Self, ConfigError> {
@@ -464,7 +463,7 @@ impl Settings {
     }
 }
 
-/// Requires an absolute path, because programs are started with this folder as their working directory.
+/// Requires an absolute path, because executables are started with this directory as their working directory.
 fn check_folder(key: &str, folder: Option<PathBuf>, wrong: &mut Vec<String>) -> Option<PathBuf> {
     let folder = folder?;
     match folder.canonicalize() {

@@ -1,8 +1,7 @@
-//! Turns the answers of the API into text, in the format that `-o` selects.
+//! Formats API responses in the output format selected by `-o`.
 //!
-//! Invariant: json and yaml are the protobuf JSON of the API, which other gRPC tools also show. A list is an array.
-//! Tables are for people, and their format may change.
-//! Deliberately not here: writing the text (`terminal` in `cli`).
+//! Invariant: json and yaml output use the API's protobuf JSON mapping, like other gRPC tools, and a list is an array.
+//! Tables are meant for humans, and their format may change. See `terminal` in `cli` for writing the output.
 
 pub mod access;
 pub mod alert;
@@ -61,7 +60,7 @@ pub const fn wide(title: &'static str) -> Column {
 /// An object that can be shown as a row of a table.
 pub trait Row {
     const COLUMNS: &'static [Column];
-    /// Returns one text for each column.
+    /// Returns one string per column.
     fn cells(&self, now: Timestamp) -> Vec<String>;
     fn name(&self) -> String;
     fn json(&self) -> Value;

@@ -1,4 +1,4 @@
-//! Calls about backups of the cluster's state.
+//! API calls for backups of the cluster state.
 
 use skein_master_backup::FileKey;
 use skein_proto::v1::{
@@ -11,7 +11,7 @@ use super::{Api, backups, missing};
 use crate::{failure::Failure, masters::Repeat};
 
 impl Api {
-    /// Returns the content of a new backup file, in parts.
+    /// Streams the contents of a new backup file.
     pub async fn save_backup(&self) -> Result<Streaming<SaveBackupResponse>, Failure> {
         let request = SaveBackupRequest { consistency: self.consistency };
         call!(self, Repeat::Read, backups.save_backup(request))
@@ -24,18 +24,18 @@ impl Api {
         FileKey::from_bytes(&key).ok_or_else(|| missing("key"))
     }
 
-    /// Returns the backups in the folder of a master, newest first.
+    /// Returns the backups in a master's backup directory, latest first.
     pub async fn backups(&self) -> Result<ListBackupsResponse, Failure> {
         let request = ListBackupsRequest { consistency: self.consistency };
         call!(self, Repeat::Read, backups.list_backups(request))
     }
 
-    /// Returns the open recovery, if there is one, and what its end would do.
+    /// Returns the recovery in progress, if any, and what finishing it would do.
     pub async fn recovery(&self) -> Result<GetRecoveryResponse, Failure> {
         call!(self, Repeat::Read, backups.get_recovery(GetRecoveryRequest {}))
     }
 
-    /// Ends the recovery, and returns what was done. A repeat changes nothing.
+    /// Finishes the recovery and returns the actions taken. Idempotent.
     pub async fn finish_recovery(&self, discard: bool) -> Result<Vec<RecoveryFinding>, Failure> {
         let request = FinishRecoveryRequest { discard };
         Ok(call!(self, Repeat::Write, backups.finish_recovery(request))?.findings)

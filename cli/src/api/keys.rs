@@ -1,6 +1,6 @@
-//! Calls about the cluster key.
+//! API calls for the cluster key.
 //!
-//! Invariant: none of them is repeated if it may have had an effect, because each one makes a new key.
+//! Invariant: a call that may have taken effect is never retried, because each call generates a new key.
 
 use skein_proto::v1::{
     LockMastersRequest, ReplaceClusterKeyRequest, ReplaceClusterKeyResponse, UnlockMasterRequest,
@@ -15,13 +15,13 @@ impl Api {
         call!(self, Repeat::WhenNotDone, cluster_key.replace_cluster_key(ReplaceClusterKeyRequest {}))
     }
 
-    /// Locks the masters and returns their unlock key, or unlocks them for good.
+    /// Locks the masters and returns the unlock key, or disables locking if `off` is set.
     pub async fn lock_masters(&self, off: bool) -> Result<String, Failure> {
         let request = LockMastersRequest { off };
         Ok(call!(self, Repeat::WhenNotDone, cluster_key.lock_masters(request))?.unlock_key)
     }
 
-    /// Starts a locked master.
+    /// Unlocks a locked master.
     pub async fn unlock_master(&self, unlock_key: String) -> Result<(), Failure> {
         let request = UnlockMasterRequest { unlock_key };
         call!(self, Repeat::WhenNotDone, cluster_key.unlock_master(request)).map(drop)

@@ -1,6 +1,7 @@
-//! Calls that manage users and tokens.
+//! API calls for users and tokens.
 //!
-//! Invariant: a token is never created twice for one command, because the first one would stay valid unseen.
+//! Invariant: a command never creates a token twice, because the first token would remain valid without anyone knowing
+//! it.
 
 use skein_proto::v1::{self, CreateTokenRequest, CreateTokenResponse, Token, User};
 
@@ -8,27 +9,27 @@ use super::{Api, access, missing};
 use crate::{failure::Failure, masters::Repeat};
 
 impl Api {
-    /// Exchanges a login token, which works once.
+    /// Exchanges a single-use login token for an API token.
     pub async fn log_in(&self, token: String) -> Result<v1::LoginResponse, Failure> {
         call!(self, Repeat::WhenNotDone, access.login(v1::LoginRequest { token }))
     }
 
-    /// Returns how far the cluster is secured, as the answering master sees it.
+    /// Returns the status of the migration to TLS, as seen by the responding master.
     pub async fn security(&self) -> Result<v1::GetSecurityResponse, Failure> {
         call!(self, Repeat::Read, access.get_security(v1::GetSecurityRequest {}))
     }
 
-    /// Ends connections in plain text for good.
+    /// Permanently disables plaintext connections.
     pub async fn require_tls(&self, force: bool) -> Result<(), Failure> {
         call!(self, Repeat::Write, access.require_tls(v1::RequireTlsRequest { force })).map(drop)
     }
 
-    /// Returns the certificate of the cluster's authority, as a PEM file.
+    /// Returns the cluster's CA certificate in PEM format.
     pub async fn authority(&self) -> Result<String, Failure> {
         Ok(call!(self, Repeat::Read, access.get_authority(v1::GetAuthorityRequest {}))?.certificate)
     }
 
-    /// Returns the user of this command; `None` for root on a master, and in clusters without users.
+    /// Returns the calling user, which is `None` for root on a master and in clusters without users.
     pub async fn caller(&self) -> Result<v1::GetCallerResponse, Failure> {
         call!(self, Repeat::Read, access.get_caller(v1::GetCallerRequest {}))
     }
@@ -52,13 +53,13 @@ impl Api {
         call!(self, Repeat::WhenNotDone, access.create_token(request))
     }
 
-    /// Returns the tokens of a user; of all users and machines if `user` is empty.
+    /// Returns a user's tokens, or all user and join tokens if `user` is empty.
     pub async fn tokens(&self, user: &str) -> Result<Vec<Token>, Failure> {
         let request = v1::ListTokensRequest { user: user.to_owned() };
         Ok(call!(self, Repeat::Read, access.list_tokens(request))?.tokens)
     }
 
-    /// `token` is its id, or the token itself.
+    /// `token` is a token ID or the token itself.
     pub async fn revoke_token(&self, token: &str) -> Result<(), Failure> {
         let request = v1::RevokeTokenRequest { token: token.to_owned() };
         call!(self, Repeat::WhenNotDone, access.revoke_token(request)).map(drop)

@@ -1,6 +1,6 @@
-//! Calls that manage secrets.
+//! API calls for secrets.
 //!
-//! Invariant: setting a secret again to the same content changes nothing, so these calls need no `request_id`.
+//! Invariant: setting a secret to the same content is idempotent, so these calls do not need a `request_id`.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use super::{Api, missing, secrets};
 use crate::{failure::Failure, masters::Repeat};
 
 impl Api {
-    /// Creates a secret or a new version of it. Returns it, and whether its content is new. Empty `labels` keep the
-    /// present ones.
+    /// Creates a secret or adds a version. Returns the secret and whether its content changed. If `labels` is empty,
+    /// the current labels are kept.
     pub async fn set_secret(
         &self,
         name: &str,

@@ -1,6 +1,6 @@
-//! Calls about volumes and their backups.
+//! API calls for volumes and their backups.
 //!
-//! Invariant: a backup, a restore or a copy is begun again only if it certainly was not begun.
+//! Invariant: a backup, restore or copy is retried only if it definitely did not start.
 
 use std::time::SystemTime;
 
@@ -11,7 +11,7 @@ use super::{Api, volumes};
 use crate::{failure::Failure, masters::Repeat};
 
 impl Api {
-    /// Returns the volumes of all nodes, and the nodes that did not answer.
+    /// Returns the volumes on all nodes, and the nodes that did not respond.
     pub async fn volumes(&self) -> Result<v1::ListVolumesResponse, Failure> {
         // It may take longer than other reads, because the masters ask every node.
         call!(self, Repeat::Resumable, volumes.list_volumes(v1::ListVolumesRequest {}))
@@ -44,7 +44,7 @@ impl Api {
         Ok(call!(self, Repeat::WhenNotDone, volumes.list_volume_backups(request))?.backups)
     }
 
-    /// Restores the newest backup of a replica until `at`, or the one whose id begins with `backup`.
+    /// Restores a replica's latest backup as of `at`, or the backup whose ID starts with `backup`.
     pub async fn restore_volumes(
         &self,
         replica: &str,
@@ -61,7 +61,7 @@ impl Api {
         call!(self, Repeat::WhenNotDone, volumes.restore_volume_backup(request))
     }
 
-    /// Lets a replica run whose restore has failed.
+    /// Lets a replica run again after a failed restore.
     pub async fn release_volumes(&self, replica: &str) -> Result<(), Failure> {
         let request = v1::ReleaseVolumesRequest { replica: replica.to_owned() };
         call!(self, Repeat::Resumable, volumes.release_volumes(request)).map(drop)

@@ -1,7 +1,7 @@
 //! `skein apply`: creates and updates the services of a Compose file.
 //!
 //! Invariant: nothing is changed until the whole file has been read without an error and the cluster has validated
-//! every service. If the file reverts a change that a user made with other commands, the output says so.
+//! every service. The output reports any change made with other commands that the file reverts.
 
 pub mod files;
 
@@ -73,7 +73,7 @@ pub struct Options {
 }
 
 /// # Errors
-/// When the file is invalid, the cluster refuses it, or the services do not run in time.
+/// When the file is invalid, the cluster rejects it, or the services do not become ready in time.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     Box::pin(deploy(app, &args.file, args.name.as_deref(), &args.options)).await
 }
@@ -189,8 +189,8 @@ async fn planned(
     Ok(app.api.plan(specs, remove, &options.plan_etag).await?.etags)
 }
 
-/// Shows the cluster's warnings about a valid spec that cannot run at present, at their place in the file. Warnings
-/// about missing dependencies are left out, because the same files may create them.
+/// Shows the cluster's warnings about a valid spec that cannot currently run, with their locations in the file.
+/// Warnings about missing dependencies are omitted, because the same files may create them.
 pub fn warn(app: &App, stack: &Stack, service: &StackService, warnings: &[String]) {
     for warning in warnings.iter().filter(|warning| !warning.starts_with(DEPENDENCIES)) {
         let (field, message) = warning.split_once(": ").unwrap_or(("spec", warning));
@@ -214,7 +214,7 @@ fn is_of_order(failure: &Failure) -> bool {
     !refusal.fields.is_empty() && refusal.fields.iter().all(|(field, _)| field.starts_with(DEPENDENCIES))
 }
 
-/// Converts the cluster's field violations into findings at their place in the file.
+/// Converts the cluster's field violations into diagnostics with file locations.
 ///
 /// # Errors
 /// Any other failure is returned unchanged.

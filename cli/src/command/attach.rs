@@ -1,6 +1,6 @@
 //! `skein attach`: connects this terminal to the main process of a container.
 //!
-//! Invariant: the process goes on when the command ends, unless the user's input ends it.
+//! Invariant: the process keeps running after the command exits, unless the user's input terminates it.
 
 use clap_complete::ArgValueCompleter;
 use skein_proto::v1::{self, exec_request::Message as Input, exec_start::ConnectTo};
@@ -31,7 +31,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     let to = ConnectTo::MainProcess(v1::MainProcess::default());
     let ContainerStream { started, requests, answers } = ContainerStream::open(app, &args.target, to).await?;

@@ -80,7 +80,7 @@ pub struct ExplainArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(args) => status(app, &args).await,
@@ -112,7 +112,7 @@ async fn status(app: &App, args: &StatusArgs) -> Result<(), Failure> {
     Ok(app.terminal.print(&chart::of_last(&bars, 1.0, &caption(&bars, MINUTE)))?)
 }
 
-/// `bar` is the time that one bar covers.
+/// `bar` is the duration that one bar covers.
 fn caption(bars: &[Bar], bar: Duration) -> String {
     let shown = u32::try_from(bars.len().min(chart::WIDTH)).unwrap_or(u32::MAX);
     format!("the last {}, in instances", text::exact_duration(bar.saturating_mul(shown)))

@@ -1,7 +1,7 @@
-//! `skein backup`: saves, checks and lists backups of the cluster's state.
+//! `skein backup`: saves, verifies and lists backups of the cluster state.
 //!
-//! Invariant: a file has its name only when it is complete. An older file of that name stays until then.
-//! Deliberately not here: the format (`skein-master-backup`), and restoring, which needs no cluster (`skein-master restore`).
+//! Invariant: a file gets its final name only once it is complete, so an existing file is kept until then. See
+//! `skein-master-backup` for the format, and `skein-master restore` for restoring.
 
 use std::{
     fs::{self, File},
@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 
 use crate::{app::App, failure::Failure};
 
-/// Violated rules that are shown; the first ones tell enough.
+/// Maximum number of violated rules to show; the first few are enough to diagnose the problem.
 const SHOWN_RULES: usize = 10;
 
 /// Save, verify and list backups of the cluster state
@@ -73,7 +73,7 @@ pub struct VerifyArgs {
 pub struct LsArgs {}
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Save(args) => save(app, &args.file).await,
@@ -111,7 +111,7 @@ fn unwritable(file: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("{} cannot be written: {error}", file.display()))
 }
 
-/// A file beside the target, which is deleted unless it gets its name.
+/// A temporary file next to the target, which is deleted unless it is renamed.
 struct Partial {
     path: PathBuf,
     out: File,
@@ -129,7 +129,7 @@ impl Partial {
         Ok(Self { out: options.open(&path)?, path })
     }
 
-    /// Checks the file, and gives it its name.
+    /// Verifies the file and renames it to the target.
     fn finish(self, target: &Path) -> Result<Header, BackupError> {
         self.out.sync_all()?;
         let header = Backup::open(File::open(&self.path)?)?.header;

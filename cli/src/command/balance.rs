@@ -47,7 +47,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     let fetch = || app.api.balance(&args.service, args.window, args.by_node);
     if matches!(app.format, Format::Json | Format::Yaml) && !args.repeat.watch {

@@ -15,9 +15,9 @@ use skein_proto::v1::{AddMasterRequest, GetStatusRequest, GetStatusResponse, Mem
 
 use crate::{api, app::App, completion, connection::expects_encryption, failure::Failure};
 
-/// A member that takes longer to answer is shown as unreachable.
+/// A member that takes longer to respond is shown as unreachable.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Why other masters do not answer root, who needs no login for the socket of this one.
+/// Explains why other masters reject root, who can use only the local master's socket without logging in.
 const NEEDS_LOGIN: &str = "it answers only after skein login";
 
 /// Manage masters and cluster settings
@@ -93,7 +93,7 @@ pub struct TransferArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(_) => status(app).await,
@@ -140,7 +140,7 @@ async fn status(app: &App) -> Result<(), Failure> {
     app.print_list(&members)
 }
 
-/// Shows how far the other masters are from the leader, and warns if the timeouts leave too little room for that.
+/// Shows the round-trip times from the leader to the other masters, and warns if the timeouts are too tight for them.
 fn round_trips(leader: &GetStatusResponse) -> Option<String> {
     let time = |wire: Option<prost_types::Duration>| Duration::try_from(wire?).ok();
     let timeout = time(leader.election_timeout)?;
@@ -186,7 +186,7 @@ fn headline(status: &GetStatusResponse, members: &[MemberView]) -> String {
     format!("cluster {id}   leader {leader}   term {}   {health}\n\n{recovery}", status.term)
 }
 
-/// Says what the upgrade of the masters still waits for. Only those that run the new version know.
+/// Reports what the masters' upgrade is waiting for. Only masters that run the new version know this.
 fn unfinished_upgrade(members: &[MemberView]) -> String {
     let answers = members.iter().filter_map(|member| member.answer.as_ref().ok());
     let mut newest: Vec<_> = answers.filter(|status| !status.upgrade_waits_for.is_empty()).collect();
@@ -198,7 +198,7 @@ fn unfinished_upgrade(members: &[MemberView]) -> String {
     told.unwrap_or_default()
 }
 
-/// Names the masters whose state differs from that of the others. Only the leader knows them.
+/// Lists the masters whose state differs from the others. Only the leader knows this.
 fn differing_states(members: &[MemberView]) -> String {
     let known = leader_status(members).map_or(&[][..], |leader| &leader.members);
     let differing = known.iter().filter(|member| member.state_differs);
@@ -211,7 +211,7 @@ fn differing_states(members: &[MemberView]) -> String {
     differing.map(line).collect()
 }
 
-/// Returns the member that reports itself as the leader in the newest term.
+/// Returns the member that reports itself as the leader in the highest term.
 fn leader_of(members: &[MemberView]) -> Option<&str> {
     leader_status(members).map(|status| status.name.as_str())
 }
@@ -233,7 +233,7 @@ async fn ask(app: &App, member: &Member, asked: &GetStatusResponse) -> MemberVie
     MemberView { member: member.clone(), answer }
 }
 
-/// A locked master that waits cannot be told from one that is off.
+/// A locked master is indistinguishable from one that is down.
 fn maybe_locked(reason: String) -> String {
     if reason == NEEDS_LOGIN {
         reason
@@ -242,7 +242,7 @@ fn maybe_locked(reason: String) -> String {
     }
 }
 
-/// Asks only once, because the command shows which masters do not answer now.
+/// Does not retry, because the command shows which masters are unreachable right now.
 async fn ask_itself(app: &App, address: &str) -> Result<GetStatusResponse, String> {
     // Initial masters know only each other's cluster addresses until all of them have started.
     if address.is_empty() {
@@ -288,7 +288,7 @@ impl MemberView {
         self.answer.as_ref().is_err_and(|reason| reason == NEEDS_LOGIN)
     }
 
-    /// Returns whether the master follows the leader and therefore counts towards the quorum. A process that answers
+    /// Returns whether the master follows the leader and therefore counts towards the quorum. A process that responds
     /// but is cut off from the other masters does not count.
     fn takes_part(&self, cluster_id: &str, leader: Option<&str>) -> bool {
         let answer = self.answer.as_ref().ok();

@@ -1,4 +1,4 @@
-//! `skein completions`: prints the script that makes a shell complete commands, options and names.
+//! `skein completions`: prints a shell completion script for commands, options and names.
 
 use crate::{completion, failure::Failure, terminal::Terminal};
 

@@ -1,6 +1,6 @@
 //! `skein config`: manages files that services mount.
 //!
-//! Deliberately not here: the configs of stacks (`apply/files`).
+//! See `apply/files` for configs that belong to stacks.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -70,7 +70,7 @@ pub struct RmArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(LsArgs {}) => {

@@ -1,8 +1,7 @@
-//! A connection to a port, to files or to the main process of a container, for `skein port-forward`, `skein cp` and
-//! `skein attach`.
+//! A stream to a container's port, files or main process, used by `skein port-forward`, `skein cp` and `skein attach`.
 //!
-//! Invariant: at most one window of bytes is sent ahead of what the container has accepted. Opening a stream is
-//! retried only if it certainly was not opened.
+//! Invariant: at most one window of bytes is sent ahead of what the container has accepted. Opening a stream is retried
+//! only if the previous attempt definitely failed to open it.
 
 use std::{convert::Infallible, io};
 
@@ -43,7 +42,7 @@ impl ContainerStream {
         }
     }
 
-    /// Copies in both directions until the container's side has ended.
+    /// Copies in both directions until the container closes its side.
     ///
     /// # Errors
     /// [`Failure::Output`] if `to` cannot be written. Otherwise the reason why the stream broke.
@@ -93,7 +92,7 @@ async fn receive(
     }
 }
 
-/// Returns only if reading fails, because the answer may continue after the end of the input.
+/// Returns only if reading fails, because the response may continue after the end of the input.
 async fn send(
     requests: &Requests,
     mut from: impl AsyncRead + Unpin,

@@ -1,4 +1,4 @@
-//! `skein context`: manages names for clusters: the masters of each, and the login.
+//! `skein context`: manages contexts, which store a cluster's master addresses and credentials under a name.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! `skein cp`: copies files and folders from and to containers, with the rules of `docker cp`.
+//! `skein cp`: copies files and directories to and from containers, following the rules of `docker cp`.
 //!
-//! Files travel as tar archives. The container engine itself writes and reads them, so an image needs no `tar`.
-//! Deliberately not here: packing and unpacking (`archive`).
+//! Files are transferred as tar archives. The container engine creates and extracts them, so the image does not need
+//! `tar`. See `archive` for the local side.
 
 mod archive;
 
@@ -66,7 +66,7 @@ impl<'a> Place<'a> {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     match (Place::parse(&args.source), Place::parse(&args.destination)) {
         (Place::Container { .. }, Place::Container { .. }) => {
@@ -101,7 +101,7 @@ fn copied_to(bytes: u64, destination: &str) -> String {
     format!("Successfully copied {} to {destination}", text::bytes(bytes))
 }
 
-/// A path, and whether only the content of that folder is meant.
+/// A path, and whether it refers only to the directory's contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Source {
     path: String,
@@ -175,8 +175,8 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
     }
 }
 
-/// Returns the path of the copy within the folder that the archive is extracted into; empty = the content of the source
-/// is put there.
+/// Returns the path of the copy within the extraction directory. If empty, the source's contents go directly into that
+/// directory.
 fn name_there(
     found: &ContainerPath,
     from: &Path,
@@ -203,7 +203,7 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("{}: {error}", path.display()))
 }
 
-/// Files are read and written in a thread, because that blocks.
+/// Runs blocking file I/O on a separate thread.
 fn in_thread(
     work: impl FnOnce() -> io::Result<u64> + Send + 'static,
 ) -> impl Future<Output = io::Result<u64>> {

@@ -39,7 +39,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     if !args.watch {
         return app.print_list(&app.api.events(&args.subject, args.tail).await?);

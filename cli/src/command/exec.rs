@@ -1,8 +1,8 @@
-//! `skein exec`: runs a command in a running container, connected to this terminal or these pipes.
+//! `skein exec`: runs a command in a running container, attached to the local terminal or pipes.
 //!
-//! Invariant: the terminal is restored however the command ends. At most one chunk of standard input is read ahead of
-//! what the container has accepted. The exit code is that of the command. Starting the command is retried only if it
-//! certainly did not start.
+//! Invariant: the terminal is restored no matter how the command exits. At most one chunk of standard input is read
+//! ahead of what the container has accepted. The CLI exits with the command's exit code. Starting the command is
+//! retried only if it definitely did not start.
 
 mod pipes;
 pub(super) mod raw;
@@ -27,7 +27,7 @@ use crate::{api, app::App, completion, failure::Failure, masters::Repeat};
 
 /// Maximum number of messages that wait to be sent.
 const QUEUE: usize = 4;
-/// Time limit for writing the remaining output after the command has ended.
+/// Time limit for writing the remaining output after the command has exited.
 const SHOWN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Run a command in a running container
@@ -66,14 +66,15 @@ pub struct Args {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     let start = start(app, &args)?;
     let (requests, answers) = connect(app, start).await?;
     talk(requests, answers, args.interactive, args.tty).await
 }
 
-/// Connects this terminal, or these pipes, until the program in the container ends. Fails with its exit code.
+/// Attaches the local terminal or pipes until the process in the container exits. A non-zero exit code is returned as a
+/// failure.
 pub(super) async fn talk(
     requests: Requests,
     mut answers: Streaming<v1::ExecResponse>,
@@ -149,7 +150,7 @@ pub(super) const fn request(message: exec_request::Message) -> v1::ExecRequest {
     v1::ExecRequest { message: Some(message) }
 }
 
-/// Writes the output until the command ends, and returns its exit code.
+/// Writes the output until the command exits, and returns its exit code.
 async fn output(
     answers: &mut Streaming<v1::ExecResponse>,
     out: &mut pipes::Out,
@@ -208,8 +209,8 @@ async fn resizes(requests: &Requests, tty: bool) -> std::convert::Infallible {
     std::future::pending().await
 }
 
-/// Waits for a signal that would otherwise end the process without restoring the terminal. Returns the exit code that a
-/// shell reports for it.
+/// Waits for a signal that would otherwise terminate the process without restoring the terminal. Returns the exit code
+/// that a shell reports for it.
 async fn ending_signal() -> u8 {
     let (Ok(mut terminated), Ok(mut hung_up)) =
         (signal(SignalKind::terminate()), signal(SignalKind::hangup()))

@@ -33,7 +33,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     let Command::Instance(args) = command;
     let explained = app.api.explain(&args.instance, args.nodes).await?;

@@ -1,6 +1,6 @@
-//! `skein instance`: shows single instances, by id or by a name such as `web.3`.
+//! `skein instance`: shows individual instances, by ID or by a name such as `web.3`.
 //!
-//! Invariant: a name refers to the newest instance with that name. Replaced instances are kept for their logs.
+//! Invariant: a name refers to the latest instance with that name. Replaced instances are kept for their logs.
 
 use clap_complete::ArgValueCompleter;
 use skein_common::InstanceId;
@@ -75,7 +75,7 @@ pub struct EventsArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => {

@@ -99,7 +99,7 @@ pub struct ResumeArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => live::list(app, args.watch, Source::Services, || list(app)).await,

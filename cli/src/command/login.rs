@@ -1,6 +1,6 @@
 //! `skein login`, `skein logout` and `skein whoami`.
 //!
-//! Invariant: a login token works once, so the API token is stored before anything else can fail.
+//! Invariant: a login token is single-use, so the API token is stored before anything else can fail.
 
 use std::path::Path;
 
@@ -86,7 +86,7 @@ impl LoginArgs {
     /// Returns the masters of the cluster that the token belongs to.
     ///
     /// # Errors
-    /// When the token or an address is wrong.
+    /// When the token or an address is invalid.
     pub fn target(&self) -> Result<Target, Failure> {
         let (token, addresses) = self.parse()?;
         let pin = token.pin.ok_or_else(|| Failure::Usage("the token names no cluster".to_owned()))?;
@@ -96,7 +96,7 @@ impl LoginArgs {
 }
 
 /// # Errors
-/// When the masters refuse the token, or the login cannot be stored.
+/// When the masters reject the token, or the login cannot be stored.
 pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
     let (token, addresses) = args.parse()?;
     let path = contexts::path(&app.environment);
@@ -122,8 +122,8 @@ pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Stores by what the cluster is known from now on, if its key was replaced. The former pin works for a long time, but whoever
-/// has the former key could pretend to be a master.
+/// Stores the cluster's new pin after a key rotation. The old pin remains valid for a long time, but anyone who has the
+/// old key could use it to impersonate a master.
 pub fn follow_cluster_key(app: &App) {
     let access = app.api.masters.access();
     let Some((former, new)) = access.pin().zip(access.successor()) else { return };
@@ -139,7 +139,7 @@ pub fn follow_cluster_key(app: &App) {
     }
 }
 
-/// Returns the addresses of all masters. Without an answer the ones that the user gave must do.
+/// Returns the addresses of all masters, falling back to those that the user provided if the request fails.
 async fn all_masters(app: &App, token: &TokenText, login: &Context) -> Vec<String> {
     let received = login.token.as_ref().and_then(|text| text.parse::<TokenText>().ok());
     let Some(Ok(access)) = token.pin.map(|pin| Access::encrypted(pin, received.as_ref())) else {
@@ -166,7 +166,7 @@ pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Resul
 }
 
 /// # Errors
-/// Whatever the masters answer.
+/// Any error that the masters return.
 pub async fn who_am_i(app: &App) -> Result<(), Failure> {
     let caller = app.api.caller().await?;
     match (app.format, &caller.user) {

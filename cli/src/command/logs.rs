@@ -1,7 +1,7 @@
 //! `skein logs`: shows the output of containers on any node.
 //!
-//! Invariant: every line is shown once. If a connection breaks while following, the stream continues from another
-//! master at the same place. Instances on unreachable nodes are retried, and new instances are added.
+//! Invariant: every line is shown once. If a connection breaks while following, the stream resumes from the same
+//! position on another master. Instances on unreachable nodes are retried, and new instances are added.
 
 mod printer;
 mod reader;
@@ -66,7 +66,7 @@ pub fn parse_since(text: &str) -> Result<SystemTime, String> {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     let (source, previous) = find(app, &args.target, args.previous).await?;
     app.while_read(Box::pin(Reader::new(app, &args, source, previous).run())).await
@@ -83,7 +83,7 @@ async fn latest_run(app: &App, job: &Service) -> Result<Source, Failure> {
     Ok(Source::Service(run.id))
 }
 
-/// Finds a service by id or name, or an instance by id or by a name such as `web.3`. Also returns whether to read an
+/// Finds a service by id or name, or an instance by ID or by a name such as `web.3`. Also returns whether to read an
 /// earlier container: with `previous`, that is the one before the last restart. If the instance was never restarted,
 /// the instance that it replaced is returned instead.
 pub(super) async fn find(app: &App, target: &str, previous: bool) -> Result<(Source, bool), Failure> {

@@ -1,5 +1,4 @@
-//! `skein manual`: writes the manual pages that the packages install. The command is hidden, because users have
-//! `--help`.
+//! `skein manual`: writes the man pages that the packages install. The command is hidden, because users have `--help`.
 
 use std::path::PathBuf;
 
@@ -15,7 +14,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// When the folder cannot be written to.
+/// When the directory is not writable.
 pub fn run(skein: clap::Command, args: &Args) -> Result<(), Failure> {
     let failed =
         |error| Failure::Failed(format!("cannot write manual pages to {}: {error}", args.folder.display()));

@@ -1,4 +1,4 @@
-//! `skein metrics`: shows the metrics of the last hour, as the leader recorded them.
+//! `skein metrics`: shows the metrics that the leader recorded in the last hour.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ pub struct LsArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Query(args) => query(app, &args).await,

@@ -168,7 +168,7 @@ fn lost_volumes(volumes: &[LocalVolume]) -> String {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => {

@@ -73,7 +73,7 @@ struct Plan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     Create,
-    /// The instances are replaced one after the other.
+    /// The instances are replaced in a rollout.
     Replace,
     /// The instances keep running.
     Change,
@@ -187,7 +187,7 @@ fn spec(service: &Service) -> Value {
     service.spec.as_ref().map(|spec| output::json::with_field_names("ServiceSpec", spec)).unwrap_or_default()
 }
 
-/// Adds the configs that do not exist yet, which were left out for the validation.
+/// Adds the configs that do not exist yet, which were omitted for validation.
 fn whole(planned: &Value, wanted: &skein_common::service::ServiceSpec) -> Value {
     let wanted = output::json::with_field_names("ServiceSpec", &ServiceSpec::from(wanted));
     let mut planned = planned.clone();

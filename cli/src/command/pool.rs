@@ -149,7 +149,7 @@ fn scale(text: &str) -> Result<(String, u32), String> {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Apply(args) => apply(app, args).await,

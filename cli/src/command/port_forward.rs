@@ -1,6 +1,6 @@
 //! `skein port-forward`: makes ports of a container available on this machine.
 //!
-//! Invariant: each local connection has a stream of its own, so one that stalls or fails does not disturb the others.
+//! Invariant: each local connection has its own stream, so one that stalls or fails does not affect the others.
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use tokio::{
 use super::{container_stream::ContainerStream, logs};
 use crate::{app::App, completion, failure::Failure};
 
-/// The pause after an accept that failed.
+/// Delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Forward local ports to a container until you press Ctrl-C
@@ -67,7 +67,7 @@ impl FromStr for PortPair {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     // A wrong name is reported at once, and not with the first connection.
     logs::find(app, &args.target, false).await?;

@@ -16,7 +16,7 @@ use crate::{
     progress::{self, WaitArgs},
 };
 
-/// Time between two requests for the progress.
+/// Interval between progress requests.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Move instances to even out the load across nodes
@@ -57,7 +57,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     if args.stop {
         let stopped = app.api.stop_rebalance().await?;

@@ -1,6 +1,6 @@
-//! `skein recovery`: looks at what runs after a restore, and lets the masters work again.
+//! `skein recovery`: inspects running containers after a restore, and resumes scheduling.
 //!
-//! Deliberately not here: the restore itself (`skein-master restore`), and what becomes of each instance (the masters).
+//! See `skein-master restore` for the restore itself. The masters decide what happens to each instance.
 
 use skein_output::{Format, text};
 use skein_proto::v1::{RecoveryAction, RecoveryFinding};
@@ -42,7 +42,7 @@ pub struct FinishArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(LsArgs {}) => list(app).await,

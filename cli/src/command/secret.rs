@@ -1,6 +1,6 @@
 //! `skein secret`: manages passwords and keys that containers read as files.
 //!
-//! Invariant: the content of a secret is never printed, neither by a command nor while it is typed.
+//! Invariant: the content of a secret is never printed by a command or echoed while it is typed.
 
 mod hidden;
 
@@ -60,7 +60,7 @@ pub struct RmArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(LsArgs {}) => app.print_list(&app.api.secrets().await?),
@@ -95,7 +95,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
     app.print_done(&secret, &format!("{} {sentence}", secret.name))
 }
 
-/// Reads something secret from a file, or from standard input (`-`). A terminal does not show what is typed.
+/// Reads a secret value from a file or from standard input (`-`). Terminal input is not echoed.
 ///
 /// # Errors
 /// When the file cannot be read, or is larger than `limit`.

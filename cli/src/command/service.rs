@@ -139,7 +139,7 @@ fn parse_scale(text: &str) -> Result<(String, u32), String> {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => {
@@ -207,7 +207,7 @@ async fn ps(app: &App, args: &PsArgs) -> Result<(), Failure> {
     .await
 }
 
-/// Sorts by slot, and within a slot by age, newest first.
+/// Sorts by slot, and within a slot by age, latest first.
 pub fn sort(instances: &mut [Instance]) {
     instances.sort_by(|a, b| {
         let key = |instance: &Instance| (instance.service_name.clone(), instance.slot, instance.name.clone());

@@ -1,6 +1,6 @@
-//! `skein simulate`: runs the scheduler, the autoscaler and the alert rules of the masters without a cluster.
+//! `skein simulate`: runs the masters' scheduler, autoscaler and alert rules without a cluster.
 //!
-//! Deliberately not here: parsing the tables and replaying them (`cli/simulate`).
+//! See `cli/simulate` for parsing and replaying the input files.
 
 mod alert;
 mod autoscale;
@@ -35,7 +35,7 @@ pub fn run(terminal: &Terminal, format: Format, command: &Command) -> Result<(),
     }
 }
 
-/// A file that a flag names.
+/// A file specified by a flag.
 struct Input {
     name: String,
     text: String,

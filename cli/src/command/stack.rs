@@ -1,4 +1,4 @@
-//! `skein stack`: manages the services of one Compose file together. They share a label.
+//! `skein stack`: manages the services of a Compose file as a group, identified by a shared label.
 
 mod import;
 
@@ -113,7 +113,7 @@ pub struct RmArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Deploy(args) => {

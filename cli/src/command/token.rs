@@ -1,7 +1,7 @@
-//! `skein token`: manages the tokens of programs, and lists all others.
+//! `skein token`: creates API tokens, and lists and revokes tokens of all kinds.
 //!
-//! Invariant: a new token is alone on standard output, with the command that uses it, so that scripts can pass it on. It is
-//! shown only once.
+//! Invariant: standard output contains only the new token and the command that uses it, so that scripts can capture it.
+//! The token is shown only once.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ pub struct RmArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => app.print_list(&app.api.tokens(&args.user.unwrap_or_default()).await?),
@@ -97,7 +97,7 @@ async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
     Ok(app.terminal.print_line(&created.token)?)
 }
 
-/// Prints the command that uses a new token. `command` gets the token with the addresses of the masters.
+/// Prints the command that uses a new token. `command` receives the token together with the master addresses.
 ///
 /// # Errors
 /// When standard output is closed.
@@ -117,7 +117,7 @@ pub fn print_new(
     Ok(app.terminal.print_line(&command(&token))?)
 }
 
-/// Returns the addresses of the masters, as other machines know them.
+/// Returns the master addresses that other machines can use.
 fn addresses(app: &App, created: &CreateTokenResponse) -> String {
     let own = app.api.masters.addresses().iter().filter(|address| !is_socket(address));
     let known =

@@ -1,4 +1,4 @@
-//! `skein top`: shows the resource usage of nodes, services and instances, now and in the last minutes.
+//! `skein top`: shows the current and recent resource usage of nodes, services and instances.
 
 mod instance;
 mod node;
@@ -98,7 +98,7 @@ pub struct Repeat {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     match args.what {
         Some(What::Nodes(args)) => repeat(app, &args.repeat, || node::fetch(app)).await,
@@ -142,7 +142,7 @@ const fn is_table(app: &App) -> bool {
     matches!(app.format, Format::Table | Format::Wide)
 }
 
-/// Returns the charts of the last minutes by the value of a label. Only tables contain charts. If the query fails, the
+/// Returns charts of the last few minutes, keyed by a label value. Only tables contain charts. If the query fails, the
 /// table is shown without them.
 async fn curves(app: &App, expression: &str, label: &str) -> HashMap<String, Vec<f64>> {
     if !is_table(app) {

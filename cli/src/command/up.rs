@@ -1,8 +1,7 @@
 //! `skein up` and `skein down`: run a master and an agent on this machine, without a package or a service manager.
 //!
-//! Invariant: `down` ends only processes that `up` started: the number of a process counts only together with its program.
-//! Data and containers stay, and the next `up` continues with them.
-//! Deliberately not here: clusters that start with the machine (`packaging`).
+//! Invariant: `down` stops only processes that `up` started, so a PID is trusted only if its executable also matches.
+//! Data and containers are kept, and the next `up` reuses them. See `packaging` for clusters that start at boot.
 
 use std::{
     collections::BTreeMap,
@@ -38,7 +37,7 @@ const MEMBERSHIP: &str = "agent/membership";
 /// Exists as soon as this machine was told to join a cluster.
 const JOINING: &str = "joining";
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// A master hands over leadership, and an agent lets requests finish.
+/// Allows time for a master to transfer leadership and for an agent to drain requests.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -79,7 +78,7 @@ pub struct DownArgs {
     pub data_dir: Option<PathBuf>,
 }
 
-/// A program that `up` runs in the background.
+/// A daemon that `up` runs in the background.
 struct Daemon<'a> {
     program: &'static str,
     folder: &'a Path,
@@ -94,7 +93,7 @@ impl Daemon<'_> {
         self.folder.join(format!("{}.log", self.program))
     }
 
-    /// The process, if it still runs.
+    /// Returns the process if it is still running.
     fn running(&self) -> Option<Pid> {
         let pid: i32 = fs::read_to_string(self.pid_file()).ok()?.trim().parse().ok()?;
         // After a restart of the machine another program may have the number.
@@ -123,7 +122,7 @@ impl Daemon<'_> {
         fs::write(self.pid_file(), started.id().to_string()).map_err(|error| failed(&error))
     }
 
-    /// Why the program ended: the last line of its log.
+    /// Returns the last line of the daemon's log, which explains why it exited.
     fn last_words(&self) -> String {
         let log = fs::read_to_string(self.log_file()).unwrap_or_default();
         log.lines().last().unwrap_or("it ended without a message").to_owned()
@@ -145,7 +144,7 @@ impl Daemon<'_> {
     }
 }
 
-/// The program beside this one, or the one in `PATH`.
+/// Finds the binary in the same directory as this one, or otherwise in `PATH`.
 fn find(program: &str) -> PathBuf {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(program));
     beside.filter(|path| path.exists()).unwrap_or_else(|| PathBuf::from(program))
@@ -165,7 +164,7 @@ fn in_folder(folder: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("{}: {error}", folder.display()))
 }
 
-/// Creates the folder, which only this user can read, and keeps others from starting the same programs meanwhile.
+/// Creates the data directory, readable only by this user, and locks it so that the daemons are not started twice.
 fn lock(folder: &Path) -> Result<File, Failure> {
     let create = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -180,7 +179,8 @@ fn lock(folder: &Path) -> Result<File, Failure> {
     }
 }
 
-/// Where this machine is reached: as the arguments say, else as the last time. `is_fixed`: others know the address already.
+/// Returns this machine's address from the arguments, or otherwise from the previous run. `is_fixed` means that other
+/// machines already know the address.
 fn own_address(args: &UpArgs, folder: &Path, is_fixed: bool) -> Result<SocketAddr, Failure> {
     let file = folder.join("address");
     let known: Option<SocketAddr> = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
@@ -197,12 +197,12 @@ fn own_address(args: &UpArgs, folder: &Path, is_fixed: bool) -> Result<SocketAdd
     Ok(address)
 }
 
-/// What the data in the folder makes of this machine.
+/// This machine's role, according to its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// It has a cluster of its own, or gets one.
+    /// The machine has, or will have, its own cluster.
     Master,
-    /// It is, or becomes, a node of another cluster.
+    /// The machine is, or will be, a node of another cluster.
     Node,
 }
 
@@ -229,7 +229,7 @@ fn role(joins: bool, folder: &Path) -> Result<Role, Failure> {
 /// Starts the cluster and waits until it can run services.
 ///
 /// # Errors
-/// When a program does not start, or the node is not ready in time.
+/// When the master or the agent fails to start, or the node is not ready in time.
 pub async fn up(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,
@@ -280,7 +280,7 @@ pub async fn up(
     Ok(())
 }
 
-/// Waits until a node is ready. A program that has ended is reported at once.
+/// Waits until a node is ready. A daemon that has exited is reported immediately.
 async fn wait(api: &Api, daemons: &[&Daemon<'_>]) -> Result<(), Failure> {
     let until = Instant::now() + READY_WITHIN;
     loop {
@@ -342,7 +342,7 @@ fn user_memory() -> PathBuf {
 /// Stops the agent, then the master.
 ///
 /// # Errors
-/// When one of them does not end.
+/// When one of them does not exit.
 pub async fn down(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,

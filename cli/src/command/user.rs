@@ -119,7 +119,7 @@ impl From<Privilege> for v1::Privilege {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(LsArgs {}) => app.print_list(&app.api.users().await?),

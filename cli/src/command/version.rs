@@ -1,4 +1,4 @@
-//! `skein version`: shows the versions of this program and of the masters.
+//! `skein version`: shows the client and master versions.
 
 use serde_json::json;
 use skein_output::{Format, pretty, yaml};
@@ -15,7 +15,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// When no master answers. The version of this program has been shown by then.
+/// When no master is reachable. The client version has already been printed in that case.
 pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
     let client = env!("CARGO_PKG_VERSION");
     let status = if args.client { None } else { Some(app.api.status().await) };

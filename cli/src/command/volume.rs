@@ -1,6 +1,6 @@
-//! `skein volume`: lists volumes, and copies them, backs them up and restores them with progress.
+//! `skein volume`: lists, copies, backs up and restores volumes, showing progress.
 //!
-//! Invariant: Ctrl-C ends only the command. The cluster finishes a copy, a backup or a restore that it has begun.
+//! Invariant: Ctrl-C stops only the CLI. The cluster finishes any copy, backup or restore that it has started.
 
 use std::time::SystemTime;
 
@@ -143,7 +143,7 @@ pub struct RestoreArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => list(app, args.node.as_deref()).await,
@@ -293,7 +293,7 @@ fn ended_early(next: &str) -> Failure {
     Failure::Failed(format!("the masters did not tell the end, because another one leads now\nnext: {next}"))
 }
 
-/// Shows how far a task is: on a terminal in one line that changes, elsewhere in a line for each tenth.
+/// Shows a task's progress: as one updating line on a terminal, and otherwise as one line per 10%.
 struct Meter<'a> {
     terminal: &'a Terminal,
     tenth: u64,

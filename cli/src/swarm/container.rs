@@ -1,4 +1,4 @@
-//! The keys of a service that describe its containers.
+//! Converts the keys of a service that describe its containers.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -170,7 +170,7 @@ fn logging(driver: &Json) -> Json {
     keys.into()
 }
 
-/// Names by which other services reach this one, beside its own.
+/// The service's network aliases, excluding its own name.
 fn aliases(key: &str, template: &Json, spec: &Json) -> Json {
     // An earlier form of the API has the networks beside the template.
     let networks = if template["Networks"].is_array() { &template["Networks"] } else { &spec["Networks"] };

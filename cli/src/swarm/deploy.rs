@@ -1,4 +1,4 @@
-//! The keys of a service that describe its replicas: `deploy` and `ports`.
+//! Converts the keys of a service that describe its replicas: `deploy` and `ports`.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! Reads values of Docker's API, and writes values of a Compose file.
+//! Helpers for reading Docker API values and writing Compose values.
 
 use serde_json::{Map, Value as Json};
 use skein_compose::put_unless_empty;
 
-/// A map in which empty values are left out.
+/// A map that omits empty values.
 #[derive(Debug, Default)]
 pub struct Section(Map<String, Json>);
 
@@ -12,12 +12,12 @@ impl Section {
         put_unless_empty(&mut self.0, key, value);
     }
 
-    /// Puts an entry even if it is empty.
+    /// Inserts an entry even if it is empty.
     pub fn declare(&mut self, key: &str, value: Map<String, Json>) {
         self.0.insert(key.to_owned(), Json::Object(value));
     }
 
-    /// Leaves a value out that Docker uses if the key is missing.
+    /// Inserts a value unless it equals Docker's default for the key.
     pub fn put_unless(&mut self, key: &str, usual: &str, value: Json) {
         if value != usual {
             self.put(key, value);
@@ -31,27 +31,27 @@ impl From<Section> for Json {
     }
 }
 
-/// Returns a text; empty if there is none.
+/// Returns the value as a string, or an empty string if it is not one.
 pub fn text(value: &Json) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Returns the items of a list; none if there is no list.
+/// Returns the items of a list, or an empty slice if the value is not a list.
 pub fn items(value: &Json) -> &[Json] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Returns the texts in a list.
+/// Returns the strings in a list.
 pub fn texts(value: &Json) -> impl Iterator<Item = &str> {
     items(value).iter().map(text)
 }
 
-/// Returns `true`, or nothing for a switch that is off.
+/// Returns `true`, or null if the flag is not set.
 pub fn flag(value: &Json) -> Json {
     if value == true { Json::Bool(true) } else { Json::Null }
 }
 
-/// Returns a number, or nothing for 0, which Docker takes for "not set".
+/// Returns a number, or null for 0, which Docker treats as unset.
 pub fn number(value: &Json) -> Json {
     if value.as_f64().is_some_and(|number| number != 0.0) { value.clone() } else { Json::Null }
 }

@@ -1,6 +1,6 @@
-//! Log lines on standard error.
+//! Logging to standard error.
 //!
-//! Invariant: only `main` sets logging up, once. Daemons that run inside a test leave it alone.
+//! Invariant: only `main` initializes logging, and only once. Daemons that run inside a test do not initialize it.
 
 use std::io::IsTerminal as _;
 

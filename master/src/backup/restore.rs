@@ -1,7 +1,7 @@
-//! Makes a cluster of one master out of a backup, when no master has its data any more.
+//! Creates a single-master cluster from a backup after all masters have lost their data.
 //!
-//! Invariant: the backup is read completely before anything is written.
-//! Deliberately not here: the new data (`master/consensus`), and how a backup is made (`backup.rs`).
+//! Invariant: the backup is read completely before anything is written. See `master/consensus` for writing the new
+//! data, and `backup.rs` for taking backups.
 
 use std::{
     error::Error,
@@ -59,7 +59,7 @@ pub struct RestoreOptions {
     pub bucket: BucketSettings,
 }
 
-/// Why nothing was restored. The data folder is then unchanged.
+/// Why the restore failed. The data directory is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error("cannot restore {}", file.display())]
@@ -82,7 +82,7 @@ pub enum RestoreError {
     Folder { folder: PathBuf, source: io::Error },
 }
 
-/// What was restored. As text it tells what was done and what to do next.
+/// The result of a restore. Its `Display` output describes what was done and what to do next.
 #[derive(Debug)]
 pub struct Restored {
     pub me: MemberNode,
@@ -91,9 +91,9 @@ pub struct Restored {
     pub created_at: Timestamp,
     /// Where the old data is, if there was any.
     pub kept: Option<PathBuf>,
-    /// Rules that the state violates. The masters worked with it as it is.
+    /// Number of invariants that the state violates. The masters were already running with these violations.
     pub broken: usize,
-    /// The backup is from the time when the cluster was being secured.
+    /// The backup was taken during the migration to TLS.
     pub accepts_plain: bool,
 }
 
@@ -125,10 +125,10 @@ impl fmt::Display for Restored {
     }
 }
 
-/// Makes the data folder of a new master.
+/// Creates the data directory for a new master.
 ///
 /// # Errors
-/// When the backup or the folder cannot be used.
+/// When the backup or the directory cannot be used.
 pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, RestoreError>> {
     Box::pin(async move {
         let folder = data_folder(&options.data_dir)?;
@@ -200,7 +200,7 @@ fn member(Master { name, api_address, cluster_address }: Master) -> MemberNode {
     MemberNode { name, api_address, cluster_address }
 }
 
-/// Returns the absolute path of a folder that may not exist yet. Its parent exists afterwards.
+/// Returns the absolute path of a directory that may not exist yet. Its parent exists afterwards.
 fn data_folder(path: &Path) -> Result<PathBuf, RestoreError> {
     let find = || match fs::canonicalize(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -225,7 +225,7 @@ fn lock(folder: &Path) -> Result<Option<File>, RestoreError> {
     }
 }
 
-/// Chooses which of the masters the new one is. Returns it and the others.
+/// Chooses which master in the backup the new one replaces. Returns that master and the others.
 fn choose(
     options: &RestoreOptions,
     folder: &Path,

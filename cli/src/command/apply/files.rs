@@ -1,8 +1,8 @@
-//! The configs and secrets that belong to stacks: creates them before a deployment, and removes them after it.
+//! Creates a stack's configs and secrets before a deployment, and removes unused ones afterwards.
 //!
-//! Invariant: they exist before the services that mount them, and are removed after them. The cluster keeps an object
-//! that a service uses in its current generation, or in one that it can be rolled back to. The content of a secret is
-//! sent to the cluster and shown nowhere; only the cluster can tell whether it is new.
+//! Invariant: they are created before the services that mount them and removed after those services. The cluster keeps
+//! any object that a service uses in its current generation or in one that it can be rolled back to. Secret contents
+//! are sent to the cluster and never shown, so only the cluster can determine whether they changed.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -20,14 +20,14 @@ use crate::{app::App, failure::Failure};
 #[derive(Debug, Default)]
 pub struct Missing {
     pub configs: Vec<ConfigSpec>,
-    /// By name.
+    /// Secret names.
     pub secrets: BTreeSet<String>,
 }
 
 /// Returns the configs and secrets of the stack that do not exist yet.
 ///
 /// # Errors
-/// When a config exists with different content. The error has its place in the file.
+/// When a config exists with different content. The error includes its location in the file.
 pub async fn missing(app: &App, stack: &Stack) -> Result<Missing, Failure> {
     let (configs, secrets) = (missing_configs(app, stack).await?, missing_secrets(app, stack).await?);
     Ok(Missing { configs, secrets })
@@ -65,7 +65,7 @@ async fn missing_secrets(app: &App, stack: &Stack) -> Result<BTreeSet<String>, F
     Ok(names.filter(|name| !known.contains(*name)).cloned().collect())
 }
 
-/// Returns a spec for validation without the files that do not exist yet, because the cluster would refuse them.
+/// Returns a spec for validation that omits the files that do not exist yet, because the cluster would reject them.
 pub fn rehearsable(spec: &ServiceSpec, missing: &Missing) -> ServiceSpec {
     let is_missing = |name: &str, secret: bool| match secret {
         true => missing.secrets.contains(name),
@@ -101,7 +101,7 @@ pub fn rehearse(app: &App, stack: &Stack, missing: &Missing) -> Result<(), Failu
 /// Sends all secrets of the stack, and returns the names of those that are new or have new content.
 ///
 /// # Errors
-/// The first error that the cluster returns. A cluster without a cluster key refuses every secret.
+/// The first error that the cluster returns. A cluster without a cluster key rejects every secret.
 pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failure> {
     let mut changed = Vec::new();
     for StackFile { spec, .. } in &stack.secrets {
@@ -166,8 +166,8 @@ pub async fn create_configs(app: &App, missing: &[ConfigSpec]) -> Result<(), Fai
     Ok(())
 }
 
-/// Removes all configs and secrets of the stack except those to keep. The cluster refuses to remove those that are still
-/// in use, and the next deployment tries again.
+/// Removes all configs and secrets of the stack except those to keep. The cluster rejects the removal of any that are
+/// still in use, and the next deployment retries.
 ///
 /// # Errors
 /// When they cannot be listed.

@@ -62,7 +62,7 @@ pub struct Args {
 struct Key {
     name: &'static str,
     read: fn(&ClusterConfig) -> Option<String>,
-    /// `None` returns to the default.
+    /// `None` resets the setting to its default.
     write: fn(&mut ClusterConfig, Option<&str>) -> Result<(), String>,
 }
 
@@ -84,7 +84,7 @@ macro_rules! weight {
     };
 }
 
-/// Defines a setting of the rebalancing.
+/// Defines a rebalance setting.
 macro_rules! rebalance {
     ($name:literal, $field:ident) => {
         Key {
@@ -98,7 +98,7 @@ macro_rules! rebalance {
     };
 }
 
-/// Defines a setting of the backups of volumes.
+/// Defines a volume backup setting.
 macro_rules! volume_backups {
     ($name:literal, $field:ident) => {
         Key {
@@ -227,7 +227,7 @@ fn duration(text: Option<&str>) -> Result<Option<prost_types::Duration>, String>
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
     let known = app.api.cluster_config().await?;
     if args.set.is_empty() && args.unset.is_empty() {

@@ -1,4 +1,4 @@
-//! `skein cluster join-token`: prints the command line that starts a new node or master.
+//! `skein cluster join-token`: prints the command that starts a new node or master.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub struct MasterArgs {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     let valid_for = |duration: Option<Duration>| duration.map(duration_to_wire);
     match args {

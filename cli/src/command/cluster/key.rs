@@ -1,6 +1,7 @@
-//! `skein cluster rotate-key`, `lock` and `unlock`: the cluster key, which all masters hold.
+//! `skein cluster rotate-key`, `lock` and `unlock`: manage the cluster key that all masters share.
 //!
-//! Invariant: the unlock key is alone on standard output, so that scripts can store it. It is shown only once.
+//! Invariant: the unlock key is the only text on standard output, so that scripts can capture it. It is shown only
+//! once.
 
 use std::path::Path;
 
@@ -47,7 +48,7 @@ Examples:
 pub struct UnlockArgs {}
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn rotate(app: &App) -> Result<(), Failure> {
     app.on_interrupt("the key may be replaced all the same: skein events".to_owned());
     let replaced = app.api.replace_cluster_key().await?;
@@ -70,7 +71,7 @@ fn done(replaced: &ReplaceClusterKeyResponse) -> String {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn lock(app: &App, args: &LockArgs) -> Result<(), Failure> {
     let unlock_key = app.api.lock_masters(args.off).await?;
     if args.off {
@@ -82,7 +83,7 @@ pub async fn lock(app: &App, args: &LockArgs) -> Result<(), Failure> {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn unlock(app: &App) -> Result<(), Failure> {
     let typed = typed(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
     let unlock_key = String::from_utf8_lossy(&typed).trim().to_owned();

@@ -1,4 +1,4 @@
-//! `skein cluster secure`: shows who still connects without TLS, and ends plain text.
+//! `skein cluster secure`: lists peers that still connect without TLS, and disables plaintext connections.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// Whatever the command ends with.
+/// When the command fails.
 pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
     if args.finish {
         app.api.require_tls(args.force).await?;

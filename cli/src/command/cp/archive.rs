@@ -1,7 +1,7 @@
-//! Packs files into tar archives, and unpacks those of containers.
+//! Packs local files into tar archives, and unpacks archives received from containers.
 //!
-//! Invariant: nothing outside the destination is written, whatever an archive contains. Files in a container belong to
-//! root, as with `docker cp`; unpacked ones belong to the user.
+//! Invariant: nothing is written outside the destination, regardless of the archive's contents. As with `docker cp`,
+//! files copied into a container are owned by root, and unpacked files are owned by the user.
 
 use std::{
     fs::{self, File},
@@ -12,7 +12,8 @@ use std::{
 
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
-/// Packs a file or folder under this name; without a name, only the content of the folder. Returns the size of the files.
+/// Packs a file or directory under `name`, or only the directory's contents if `name` is empty. Returns the total file
+/// size.
 pub(super) fn pack(to: impl Write, from: &Path, name: &Path) -> io::Result<u64> {
     let mut archive = Builder::new(to);
     let size = add(&mut archive, &fs::canonicalize(from)?, name)?;
@@ -51,7 +52,7 @@ fn add(archive: &mut Builder<impl Write>, from: &Path, name: &Path) -> io::Resul
     Ok(size)
 }
 
-/// Unpacks an archive whose first entry is the copied file or folder. Returns the size of the files.
+/// Unpacks an archive whose first entry is the copied file or directory. Returns the total file size.
 pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result<u64> {
     let mut archive = Archive::new(from);
     let (mut root, mut size) = (None, 0);
@@ -97,7 +98,7 @@ pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result
     Ok(size)
 }
 
-/// The names of a path. Those of an archive lead only downwards.
+/// Returns the components of a path. Paths in an archive cannot point upwards.
 fn names(path: &Path) -> io::Result<Vec<PathBuf>> {
     let names = path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(Ok(name.into())),
@@ -109,10 +110,10 @@ fn names(path: &Path) -> io::Result<Vec<PathBuf>> {
     names.collect()
 }
 
-/// Where the copied file or folder goes.
+/// The destination of the copied file or directory.
 struct Root {
     path: PathBuf,
-    /// The number of names in the archive that stand for it.
+    /// The number of leading path components in the archive that correspond to the root.
     depth: usize,
 }
 
@@ -132,7 +133,7 @@ impl Root {
         Ok(Self { path: path_there, depth: path.len() })
     }
 
-    /// Returns the place for an entry, after checking that no link leads out of the root.
+    /// Returns an entry's destination, after checking that no link points outside the root.
     fn place(&self, names: &[PathBuf]) -> io::Result<PathBuf> {
         let inner = names.get(self.depth..).unwrap_or_default();
         let path = inner.iter().fold(self.path.clone(), |path, name| path.join(name));

@@ -1,8 +1,8 @@
-//! Reads and writes the standard streams in threads of their own. A slow reader, such as a pager, must not keep the
-//! connection from answering its peer.
+//! Reads and writes the standard streams on dedicated threads, so that a slow reader such as a pager cannot keep the
+//! connection from responding to its peer.
 //!
 //! Invariant: there is one thread per stream. Each thread holds at most one chunk, and at most one more is queued.
-//! Threads that still read or write end with the process.
+//! Threads that are still blocked on I/O terminate with the process.
 
 use std::{
     io::{self, Read as _, Write},

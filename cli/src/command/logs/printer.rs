@@ -27,7 +27,7 @@ pub struct Mark {
 /// The last line of each instance that had been shown when a stream was opened.
 pub type Floor = HashMap<String, Mark>;
 
-/// Colours of the terminal, one for each instance in turn. Red is left out, because it means errors.
+/// Terminal colors, assigned to instances in turn. Red is omitted, because it signals errors.
 const COLOURS: [u8; 10] = [36, 33, 32, 35, 34, 96, 93, 92, 95, 94];
 /// Disables colours, see <https://no-color.org>.
 const NO_COLOR: &str = "NO_COLOR";
@@ -91,8 +91,8 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// Returns the instance and its attempt, such as `shop_web.3 #2`. Several instances that have ended may have the same
-/// name, so they are shown with their id.
+/// Returns the instance and its attempt, such as `shop_web.3 #2`. Several exited instances can have the same name, so
+/// they are shown with their id.
 fn writer(message: &StreamLogsResponse, has_ended: bool) -> String {
     let mut text = message.instance_name.clone();
     if message.attempt > 0 {

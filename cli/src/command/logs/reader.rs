@@ -1,5 +1,5 @@
 //! Reads the log streams of `skein logs`: one for the requested service or instance, and one for each instance that was
-//! unreachable at first or was created later.
+//! initially unreachable or was created later.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use crate::{
     watch::{Instances, News, Watch},
 };
 
-/// Time until an unreachable instance is tried again.
+/// Delay before an unreachable instance is retried.
 const AWAY_PAUSE: Duration = Duration::from_secs(2);
 
 /// One message and the index of its stream.
@@ -37,7 +37,7 @@ pub struct Reader<'a> {
     app: &'a App,
     args: &'a Args,
     source: Source,
-    /// Whether to read the container before the newest one.
+    /// Whether to read the previous container.
     previous: bool,
     printer: Printer<'a>,
     streams: SelectAll<Lines>,
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
     }
 
     /// # Errors
-    /// The error with which the cluster refused the request, or that no master was reachable within the timeout.
+    /// When the cluster rejects the request, or no master is reachable within the timeout.
     pub async fn run(mut self) -> Result<(), Failure> {
         let mut news = match &self.source {
             Source::Service(id) if self.args.follow => {
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Opens the main stream, also after the connection was lost.
+    /// Opens the main stream, or reopens it after the connection was lost.
     async fn begin(&mut self) -> Result<(), Failure> {
         self.streams.clear();
         self.away.clear();

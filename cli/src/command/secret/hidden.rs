@@ -1,6 +1,6 @@
-//! Hides what is typed at the terminal.
+//! Disables terminal echo.
 //!
-//! Invariant: the terminal shows nothing as long as a [`Typing`] exists. Dropping it restores the previous mode.
+//! Invariant: echo is disabled as long as a [`Typing`] exists. Dropping it restores the previous mode.
 
 use std::io::{self, IsTerminal as _};
 
@@ -31,7 +31,7 @@ impl Drop for Typing {
     }
 }
 
-/// Leaves out the Enter key that ended a typed password. Other content is never changed.
+/// Strips the trailing newline from a typed password. Other content is never modified.
 pub(super) fn without_last_newline(mut content: Vec<u8>) -> Vec<u8> {
     if content.last() == Some(&b'\n') {
         content.pop();

@@ -79,7 +79,7 @@ pub struct HistoryArgs {
 }
 
 /// # Errors
-/// When there is no generation to return to, or the rollback does not complete in time.
+/// When there is no generation to roll back to, or the rollback does not complete in time.
 pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<(), Failure> {
     let service =
         app.api.control_rollout(&args.service, RolloutControl::Undo, args.to.unwrap_or_default()).await?;
@@ -89,7 +89,7 @@ pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<(), Failure> {
 }
 
 /// # Errors
-/// When no rollout waits for promotion.
+/// When no rollout is waiting for promotion.
 pub async fn promote(app: &App, args: &PromoteArgs) -> Result<(), Failure> {
     let service = app.api.control_rollout(&args.service, RolloutControl::Promote, 0).await?;
     app.print_done(&service, &format!("{} promoted", name(&service)))?;

@@ -1,7 +1,7 @@
-//! `skein service update`: changes single fields of a spec.
+//! `skein service update`: changes individual fields of a spec.
 //!
-//! Invariant: fields that are not named stay as they are. If another user changes the service at the same time, the
-//! command reads the new spec and applies its change to that, so neither change is lost.
+//! Invariant: unspecified fields are left unchanged. If another user changes the service concurrently, the command
+//! rereads the spec and reapplies its change, so neither change is lost.
 
 use std::time::{Duration, SystemTime};
 
@@ -30,7 +30,7 @@ use crate::{
 /// Container label with the time of the last restart. It changes the spec, and so causes a rollout.
 const RESTARTED: &str = "skein.restarted";
 
-/// Maximum number of attempts when others change the same spec at the same time.
+/// Maximum number of attempts when other clients change the same spec concurrently.
 const MOST_TRIES: usize = 5;
 
 /// Update individual settings of a service
@@ -167,7 +167,7 @@ fn parse_part(text: &str) -> Result<u16, String> {
 }
 
 /// # Errors
-/// When the cluster refuses the change, or the rollout does not complete in time.
+/// When the cluster rejects the change, or the rollout does not complete in time.
 pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
     args.ignored.tell(&app.terminal);
     let service = change(app, &args.service, &args.change).await?;

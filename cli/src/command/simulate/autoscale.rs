@@ -1,4 +1,4 @@
-//! `skein simulate autoscale`: replays a recorded demand through the autoscaler of the masters.
+//! `skein simulate autoscale`: replays a recorded demand series through the masters' autoscaler.
 
 use std::{fs, path::PathBuf, time::Duration};
 

@@ -1,4 +1,4 @@
-//! `skein simulate placement`: places the instances of a trace with the scheduler of the masters.
+//! `skein simulate placement`: places the instances of a trace with the masters' scheduler.
 
 use std::path::PathBuf;
 

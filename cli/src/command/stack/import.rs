@@ -1,7 +1,7 @@
 //! `skein stack import`: writes Compose files for the stacks of a running Swarm.
 //!
-//! Invariant: no existing file is changed. The command needs neither a cluster nor Docker, only what Docker printed.
-//! Deliberately not here: the translation (`swarm`).
+//! Invariant: existing files are never modified. The command needs only Docker's output, not a cluster or Docker
+//! itself. See `swarm` for the conversion.
 
 use std::{
     fs::OpenOptions,
@@ -19,9 +19,9 @@ use crate::{
     swarm::{self, SwarmStack},
 };
 
-/// What prints the input, on a manager of the Swarm.
+/// The command that produces the input, run on a Swarm manager.
 const PRINT_SERVICES: &str = "docker service inspect $(docker service ls -q)";
-/// The file of services that are in no stack.
+/// The file name for services that are not in a stack.
 const WITHOUT_STACK: &str = "services";
 
 /// Generate Compose files from the stacks of a running Swarm
@@ -45,7 +45,7 @@ pub struct ImportArgs {
 }
 
 /// # Errors
-/// When the input is not Docker's, or a file exists or cannot be written.
+/// When the input is not Docker output, or a file already exists or cannot be written.
 pub fn run(app: &App, args: &ImportArgs) -> Result<(), Failure> {
     let mut objects = Vec::new();
     for file in &args.files {

@@ -7,7 +7,7 @@ use skein_proto::v1::NodeUsage;
 
 use crate::{app::App, failure::Failure};
 
-/// A sample, and the CPU usage of the last minutes.
+/// A sample, with the node's recent CPU usage.
 pub struct NodeRow {
     usage: NodeUsage,
     curve: String,

@@ -1,7 +1,7 @@
-//! Checks the settings of a bucket with backups: its address, its server and the keys.
+//! Validates the backup bucket's settings: its URL, endpoint and credentials.
 //!
-//! Invariant: keys come from the environment or from a file, never from the command line, which other users of the machine
-//! can read. Without keys there is no bucket.
+//! Invariant: credentials come from the environment or a file, never from the command line, which other users on the
+//! machine can read. A bucket cannot be used without credentials.
 
 use std::{
     fs,
@@ -16,7 +16,7 @@ const SCHEME: &str = "s3://";
 const REGION: &str = "us-east-1";
 const KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
-/// Only temporary keys have one.
+/// Set only for temporary credentials.
 const TOKEN: &str = "AWS_SESSION_TOKEN";
 
 /// Connection settings for the backup bucket.
@@ -39,7 +39,7 @@ pub struct BucketSettings {
 }
 
 impl BucketSettings {
-    /// The names of those that are set.
+    /// Returns the names of the settings that are set.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         let all = [
             ("backup-endpoint", self.endpoint.is_some()),
@@ -56,7 +56,7 @@ pub(super) struct Checked {
     pub prefix: String,
 }
 
-/// Returns the path as a URL if it names a place in a bucket.
+/// Returns the path as a URL if it refers to a location in a bucket.
 #[must_use]
 pub fn bucket_url(path: &Path) -> Option<&str> {
     path.to_str().filter(|path| path.starts_with(SCHEME))
@@ -84,7 +84,7 @@ pub(super) fn check(
     Ok(Checked { bucket, credentials, prefix })
 }
 
-/// Returns the bucket, and what the names of its files begin with.
+/// Returns the bucket name and the key prefix.
 fn place(url: &str) -> Result<(String, String), String> {
     let path = url.strip_prefix(SCHEME).unwrap_or_default().trim_end_matches('/');
     let (bucket, folder) = path.split_once('/').unwrap_or((path, ""));
