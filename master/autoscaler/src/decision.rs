@@ -73,10 +73,12 @@ impl fmt::Display for Decision {
             write!(f, "{} → {}", self.from, self.replicas)?;
         }
         match self.reason {
-            Reason::Stopped => return f.write_str(": a user has stopped it"),
+            Reason::Stopped => return f.write_str(": stopped by a user"),
             Reason::Off => return f.write_str(": autoscaling is off"),
-            Reason::Woken => f.write_str(": requests wait for it")?,
-            Reason::MetricsBroken => f.write_str(": nothing shrinks while a metric cannot be read")?,
+            Reason::Woken => f.write_str(": requests are waiting for it")?,
+            Reason::MetricsBroken => {
+                f.write_str(": scale-down is suspended while a metric is unavailable")?
+            }
             Reason::Within | Reason::Limited(_) => {}
         }
         for proposal in &self.proposals {
@@ -100,7 +102,7 @@ impl Decision {
             let (above, below) = proposal.edges_milli;
             let metric = &proposal.metric;
             format!(
-                "Above {} {metric} would ask for more instances, below {} for fewer; it is {}.",
+                "Above {}, {metric} would recommend more instances, and below {} fewer; it is currently {}.",
                 Milli(above),
                 Milli(below),
                 Milli(proposal.value_milli)

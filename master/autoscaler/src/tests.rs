@@ -245,8 +245,8 @@ fn a_decision_explains_itself() {
     );
     let alternatives = decision.alternatives();
     assert_eq!(alternatives.len(), 3, "{alternatives:?}");
-    assert!(alternatives[0].starts_with("Above 1 queue would ask for more instances"), "{alternatives:?}");
+    assert!(alternatives[0].starts_with("Above 1, queue would recommend more instances"), "{alternatives:?}");
     assert_eq!(alternatives[2], "Without the maximum it would be 7.");
     let stopped = decide(&Question::new(&policy, 0, &signals, &memory, NOW));
-    assert_eq!(stopped.to_string(), "stays at 0: a user has stopped it");
+    assert_eq!(stopped.to_string(), "stays at 0: stopped by a user");
 }

@@ -51,7 +51,8 @@ pub struct Answer {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
     #[error(
-        "it reads {series} series at {moments} moments, which is too much: select fewer, or take a shorter range or a longer step"
+        "the query reads {series} series at {moments} steps, which exceeds the limit: select fewer \
+         series, or use a shorter range or a longer step"
     )]
     TooMuch { series: usize, moments: usize },
     #[error(transparent)]
@@ -244,7 +245,7 @@ mod tests {
             [r#"{__name__="asked_total",node="n1"} [1200.0]"#, r#"{__name__="used",node="n1"} [40.0]"#]
         );
         let error = ask(&store(), &format!("-{all}"), 0, 0).expect_err("two without a name");
-        assert_eq!(error.to_string(), r#"several results have the same labels {node="n1"}"#);
+        assert_eq!(error.to_string(), r#"multiple results have the same labels {node="n1"}"#);
     }
 
     #[test]
@@ -259,12 +260,12 @@ mod tests {
         let answer = ask(&store, "many", 0, 0).expect("one moment");
         assert_eq!((answer.curves.len(), answer.left_out), (15_384, 4_616));
         let error = ask(&store, "many", 3600, 15).expect_err("241 moments").to_string();
-        assert!(error.starts_with("it reads 20000 series at 241 moments"), "{error}");
+        assert!(error.starts_with("the query reads 20000 series at 241 steps"), "{error}");
         // A selection is counted each time it is used.
         let moments = Moments::within(Duration::from_secs(1200), RECORD_EVERY);
         assert!(Query::read(&store, &"many".parse().expect("once"), moments).is_ok());
         let error = ask(&store, "many + many", 1200, 15).expect_err("twice").to_string();
-        assert!(error.starts_with("it reads 40000 series at 81 moments"), "{error}");
+        assert!(error.starts_with("the query reads 40000 series at 81 steps"), "{error}");
     }
 
     #[test]

@@ -100,8 +100,10 @@ fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &Waiting<'a>) -> Result<No
     let item = Item { former_copies, ..Item::new(instance.id) };
     match scheduler.place(&Group { service: service.id, items: vec![item], spec: &service.spec }).pop() {
         Some(Decision::Placed(placed)) => Ok(placed.node),
-        Some(Decision::Unplaced { explanation }) => Err(format!("no other node can take it: {explanation}")),
-        None => Err("no other node can take it".to_owned()),
+        Some(Decision::Unplaced { explanation }) => {
+            Err(format!("it does not fit on any other node: {explanation}"))
+        }
+        None => Err("it does not fit on any other node".to_owned()),
     }
 }
 
@@ -217,6 +219,6 @@ mod tests {
         let stop = VolumeCommand { service, slot, change: VolumeChange::Stop { cause } };
         cluster.accept(CommandKind::Volumes(stop));
         let reason = why_it_waits(&cluster);
-        assert!(reason.starts_with("no other node can take it: 3 nodes: "), "{reason}");
+        assert!(reason.starts_with("it does not fit on any other node: 3 nodes: "), "{reason}");
     }
 }

@@ -218,10 +218,10 @@ impl PoolController {
     /// Why no node may be removed now.
     fn unsure(&self, state: &ClusterState, now: Timestamp) -> Option<String> {
         if now < self.trusted_from {
-            return Some("the new leader has not heard from all nodes yet".to_owned());
+            return Some("the new leader has not received a heartbeat from every node yet".to_owned());
         }
         let silent = state.nodes().filter(|node| node.liveness == Liveness::Unknown).count();
-        (silent > 0).then(|| format!("{silent} nodes do not answer"))
+        (silent > 0).then(|| format!("{silent} nodes are not responding"))
     }
 
     /// Returns the provider calls that the committed records require. Each call is tracked, and is retried only after

@@ -65,7 +65,7 @@ fn processes(nodes: &[&Node], spec: &ServiceSpec, words: &mut Vec<String>) {
         nodes.iter().map(|node| if node.description.pids == 0 { u64::MAX } else { node.description.pids });
     let largest = limits.max().unwrap_or(u64::MAX);
     if largest < wanted {
-        words.push(format!("spec.resources.pids: {wanted} wanted, largest node has {largest}"));
+        words.push(format!("spec.resources.pids: {wanted} requested, largest node has {largest}"));
     }
 }
 
@@ -85,7 +85,8 @@ fn devices(nodes: &[&Node], spec: &ServiceSpec, words: &mut Vec<String>) {
                 count => f64::from(count),
             };
             words.push(format!(
-                "spec.placement.generic[{position}]: {wanted} {name}{of} wanted, largest node has {largest}"
+                "spec.placement.generic[{position}]: {wanted} {name}{of} requested, largest node has \
+                 {largest}"
             ));
         }
     }
@@ -113,8 +114,8 @@ fn sleep(spec: &ServiceSpec, words: &mut Vec<String>) {
     let hold = timeouts.hold.unwrap_or(timeouts.connect);
     if sleeps && hold < LEAST_HOLD {
         words.push(format!(
-            "spec.balance.timeouts.hold: with autoscale.min 0 a request that wakes the service waits {hold:?} at most; \
-             give it the time that an instance takes to serve, such as 30s"
+            "spec.balance.timeouts.hold: with autoscale.min 0, a request that wakes the service waits at \
+             most {hold:?}; set it to the startup time of an instance, such as 30s"
         ));
     }
 }
@@ -145,17 +146,17 @@ fn sizes(nodes: &[&Node], wanted: Resources, words: &mut Vec<String>) {
     words.push(match largest.lacking(wanted) {
         Some(ResourceKind::Memory) => {
             format!(
-                "spec.resources.reservation.memory_bytes: {} wanted, largest node has {memory}",
+                "spec.resources.reservation.memory_bytes: {} requested, largest node has {memory}",
                 wanted.memory_bytes
             )
         }
         Some(ResourceKind::Cpu) => {
             format!(
-                "spec.resources.reservation.cpu_millis: {} wanted, largest node has {cpu}",
+                "spec.resources.reservation.cpu_millis: {} requested, largest node has {cpu}",
                 wanted.cpu_millis
             )
         }
-        None => "spec.resources.reservation: no node has as much of both cpu and memory".to_owned(),
+        None => "spec.resources.reservation: no single node has both enough cpu and enough memory".to_owned(),
     });
 }
 
@@ -234,18 +235,18 @@ mod tests {
             (on_gpu(2, "T4", true), vec![]),
             (
                 on_gpu(3, "T4", true),
-                vec!["spec.placement.generic[0]: 3 gpu of these models wanted, largest node has 2"],
+                vec!["spec.placement.generic[0]: 3 gpu of these models requested, largest node has 2"],
             ),
             (
                 on_gpu(1, "A100", true),
-                vec!["spec.placement.generic[0]: 1 gpu of these models wanted, largest node has 0"],
+                vec!["spec.placement.generic[0]: 1 gpu of these models requested, largest node has 0"],
             ),
             (
                 on_gpu(1, "T4", false),
-                vec!["spec.placement.generic[0]: 1 gpu of these models wanted, largest node has 0"],
+                vec!["spec.placement.generic[0]: 1 gpu of these models requested, largest node has 0"],
             ),
-            (half, vec!["spec.placement.generic[0]: 0.5 gpu of these models wanted, largest node has 0"]),
-            (busy, vec!["spec.resources.pids: 2000 wanted, largest node has 1000"]),
+            (half, vec!["spec.placement.generic[0]: 0.5 gpu of these models requested, largest node has 0"]),
+            (busy, vec!["spec.resources.pids: 2000 requested, largest node has 1000"]),
             (
                 with(&["node.name == n1"]),
                 vec!["spec.placement.tolerations: every node it could use is exclusive to gpu"],
@@ -279,12 +280,12 @@ mod tests {
             (
                 reserving(spec("web"), 0, 17 * GIB),
                 vec![
-                    "spec.resources.reservation.memory_bytes: 18253611008 wanted, largest node has 17179869184",
+                    "spec.resources.reservation.memory_bytes: 18253611008 requested, largest node has 17179869184",
                 ],
             ),
             (
                 reserving(spec("web"), 5_000, GIB),
-                vec!["spec.resources.reservation.cpu_millis: 5000 wanted, largest node has 4000"],
+                vec!["spec.resources.reservation.cpu_millis: 5000 requested, largest node has 4000"],
             ),
         ] {
             assert_eq!(spec_warnings(&cluster.state, &given), then);

@@ -22,7 +22,10 @@ use crate::{
 /// Why a caller may not do something. The text names what is missing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    #[error("{caller} is no {}: an admin can change that with skein user add {caller} --role {}", name(*.role), name(*.role))]
+    #[error(
+        "{caller} does not have the {} role: an admin can grant it with skein user add {caller} --role {}",
+        name(*.role), name(*.role)
+    )]
     Role { caller: String, role: Role },
     #[error(
         "{caller} may not change {object}, which belongs to {}: an admin can grant stacks with skein user add",
@@ -30,11 +33,11 @@ pub enum Denied {
     )]
     Stack { caller: String, object: String, stack: Option<String> },
     #[error(
-        "{caller} may not use {} in service {service}, because it gives power over the node: an admin can allow \
-         {} with skein user add", setting(*.privilege), flag(*.privilege)
+        "{caller} may not use {} in service {service}, because that grants privileged access to the node: \
+         an admin can allow {} with skein user add", setting(*.privilege), flag(*.privilege)
     )]
     Privilege { caller: String, service: String, privilege: Privilege },
-    #[error("this command is only for the masters themselves")]
+    #[error("only masters may issue this command")]
     Internal,
 }
 
@@ -62,9 +65,9 @@ pub const fn flag(privilege: Privilege) -> &'static str {
 
 const fn setting(privilege: Privilege) -> &'static str {
     match privilege {
-        Privilege::BindMounts => "folders of the node or volumes of other stacks",
+        Privilege::BindMounts => "host directories or volumes of other stacks",
         Privilege::Capabilities => "capabilities",
-        Privilege::HostNetwork => "ports of the node",
+        Privilege::HostNetwork => "host ports",
         Privilege::Sysctls => "sysctls",
     }
 }

@@ -544,11 +544,11 @@ pub enum Outcome {
 pub enum Rejection {
     #[error("{kind} {id} does not exist")]
     NotFound { kind: ObjectKind, id: String },
-    #[error("{kind} {name:?} exists already")]
+    #[error("{kind} {name:?} already exists")]
     AlreadyExists { kind: ObjectKind, name: String },
     #[error("{kind} has changed: etag is now {current}")]
     StaleEtag { kind: ObjectKind, current: Revision },
-    #[error("request id {id:?} was used with another body")]
+    #[error("request id {id:?} was already used for a different request")]
     RequestIdReused { id: String },
     #[error("{message}")]
     FailedPrecondition {

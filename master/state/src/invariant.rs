@@ -21,7 +21,7 @@ use crate::{
 /// A violated rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    #[error("index {name} differs from what the objects say")]
+    #[error("index {name} is inconsistent with the objects")]
     Index { name: &'static str },
     #[error("{kind} {name:?} belongs to two objects")]
     SharedName { kind: &'static str, name: String },
@@ -45,7 +45,7 @@ pub enum Broken {
     Overcommitted { node: NodeId, reserved: Resources, allocatable: Resources },
     #[error("{address}: port {port}/{protocol} is used by {first} and {second}")]
     PortShared { address: String, protocol: Protocol, port: u16, first: InstanceId, second: InstanceId },
-    #[error("node {node}: {millis} thousandths of {name} {device} are given away")]
+    #[error("node {node}: {millis} thousandths of {name} {device} are allocated")]
     DeviceShared { node: NodeId, name: String, device: u16, millis: u32 },
     #[error("instance {placed} was placed while {before} of its slot may still run")]
     PlacedTooEarly { placed: InstanceId, before: InstanceId },

@@ -25,8 +25,8 @@ use crate::{
 };
 
 const UNKNOWN: &str =
-    "the masters do not know its version and would replace it: deploy its Compose file first";
-const DEPLOYED: &str = "it is then updated to the version that you have deployed";
+    "its version is unknown to the masters, which would replace it: deploy its Compose file first";
+const DEPLOYED: &str = "it will then be updated to the version that you deployed";
 
 /// An instance that an agent holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,7 +202,7 @@ impl Comparison {
                 instance: Some(instance.id),
                 name: state.instance_name(instance),
                 node,
-                reason: "it ran when the backup was made, and does not run now".to_owned(),
+                reason: "it was running when the backup was taken, but is not running now".to_owned(),
                 needs_discard: false,
             });
         }
@@ -247,7 +247,9 @@ fn place(
     let lost = |reason| Refusal { reason, needs_discard: true };
     let settled = |reason| Refusal { reason, needs_discard: false };
     let Some(assignment) = &held.assignment else {
-        return Err(lost("its agent does not say which service it belongs to: upgrade the agent".to_owned()));
+        return Err(lost(
+            "its agent does not report which service it belongs to: upgrade the agent".to_owned(),
+        ));
     };
     let name = &assignment.service_name;
     // A service that was deployed again has a new id.
@@ -268,7 +270,7 @@ fn place(
         false => Slot::Number(assignment.slot.max(1)),
     };
     if taken.contains_key(&(service.id, slot)) {
-        return Err(settled("another instance runs in its place".to_owned()));
+        return Err(settled("another instance has replaced it".to_owned()));
     }
     let generation = generation(state, service, node, slot, assignment);
     let version = match generation {

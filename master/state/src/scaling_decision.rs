@@ -136,7 +136,7 @@ pub enum Source {
 pub enum Broken {
     #[error("no reading")]
     NoReading,
-    #[error("an instance reserves none of it, so there is no percentage")]
+    #[error("an instance has no reservation for it, so utilization cannot be computed")]
     NoReservation,
 }
 
@@ -166,10 +166,10 @@ pub struct ForeseenNeed {
 impl fmt::Display for LimitKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Activation => "the least number to run with",
+            Self::Activation => "the activation minimum",
             Self::Burst => "the burst",
-            Self::UpWindow => "the window for growing",
-            Self::DownWindow => "the window for shrinking",
+            Self::UpWindow => "the scale-up window",
+            Self::DownWindow => "the scale-down window",
             Self::Cooldown => "the cooldown",
             Self::UpRate => "the rate for growing",
             Self::DownRate => "the rate for shrinking",

@@ -104,7 +104,7 @@ impl fmt::Display for StopCause {
             }
             Self::Restore { problem, .. } => write!(
                 f,
-                "its volumes were not restored: {problem}; repeat skein volume restore, or add --cancel"
+                "its volumes were not restored: {problem}; run skein volume restore again, or add --cancel"
             ),
         }
     }

@@ -134,7 +134,7 @@ async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<()> 
     eprintln!("a burst that needs two more nodes ran after {:.1} s", begun.elapsed().as_secs_f32());
     ensure!(provider.lines("created") == 2, "{} were made", provider.lines("created"));
     let history = cluster.skein(&["pool", "history", "burst"]).await?;
-    ensure!(history.contains("room for web."), "{history}");
+    ensure!(history.contains("capacity for web."), "{history}");
 
     // One of these instances runs on each node, and must move when its node is removed.
     let mut api = v1::ServiceSpec::from(service("api").replicas(3));

@@ -79,7 +79,7 @@ pub fn judge(
     }
     // The rule was deleted or renamed.
     for alert in by_rule.into_values().flatten() {
-        let reason = || "its rule is gone".to_owned();
+        let reason = || "its rule was removed".to_owned();
         match alert.phase {
             AlertPhase::Resolved => judgement.steps.extend(forget(alerts, alert, now)),
             AlertPhase::Pending | AlertPhase::Firing => {
@@ -99,13 +99,16 @@ fn holding(
 ) -> Result<BTreeMap<LabelSet, Element>, String> {
     let elements = rule.expression.elements(source, now).map_err(|error| error.to_string())?;
     if elements.len() > MAX_ALERTS_OF_RULE {
-        return Err(format!("it gives {} alerts, more than {MAX_ALERTS_OF_RULE}", elements.len()));
+        return Err(format!(
+            "it produces {} alerts, more than the limit of {MAX_ALERTS_OF_RULE}",
+            elements.len()
+        ));
     }
     let mut holding = BTreeMap::new();
     for element in elements.into_iter().filter(|element| !element.value.is_nan()) {
         let labels = alert_labels(alerts, rule, &element);
         if holding.insert(labels, element).is_some() {
-            return Err("its labels make two alerts one".to_owned());
+            return Err("it produces two alerts with the same labels".to_owned());
         }
     }
     Ok(holding)
@@ -206,7 +209,7 @@ impl<S: Source> Pass<'_, S> {
         if !self.is_known(alert) {
             return None;
         }
-        let reason = "it holds no more".to_owned();
+        let reason = "its condition is no longer true".to_owned();
         let keep = self.rule.spec.keep_firing;
         match (alert.phase, alert.quiet_since) {
             (AlertPhase::Firing, None) if !keep.is_zero() => Some(AlertChange::Quiet),

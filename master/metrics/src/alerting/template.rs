@@ -54,8 +54,8 @@ fn part(inside: &str) -> Result<Part<'_>, String> {
     };
     form.map(|form| Part::Value { form }).ok_or_else(|| {
         format!(
-            "{{{{ {inside} }}}} is not known; there are {{{{ $labels.NAME }}}}, {{{{ $value }}}} and {{{{ $value | \
-             humanizePercentage }}}} (humanize1024, humanizeDuration)"
+            "{{{{ {inside} }}}} is not supported; use {{{{ $labels.NAME }}}}, {{{{ $value }}}} or {{{{ \
+             $value | humanizePercentage }}}} (also humanize1024, humanizeDuration)"
         )
     })
 }

@@ -56,10 +56,11 @@ pub enum Value {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvalError {
     #[error(
-        "several figures of the {side} side have the labels {labels}: on(...), ignoring(...) or group_left are needed"
+        "multiple series on the {side} side have the labels {labels}: use on(...), ignoring(...) or \
+         group_left"
     )]
     Ambiguous { side: &'static str, labels: String },
-    #[error("several results have the same labels {labels}")]
+    #[error("multiple results have the same labels {labels}")]
     Twice { labels: String },
 }
 

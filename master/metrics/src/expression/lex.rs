@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
             self.advance(1);
             return Ok(Token::Symbol("="));
         }
-        Err(self.error(format!("{first:?} is not expected here")))
+        Err(self.error(format!("unexpected character {first:?}")))
     }
 
     /// `5`, `0.5`, `1e9`, or a duration such as `5m` or `1h30m`.
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
     }
 
     fn text(&mut self, quote: char) -> Result<Token, ParseError> {
-        let unended = self.error("this text does not end");
+        let unended = self.error("unterminated string");
         let mut letters = self.rest.char_indices().skip(1);
         let mut found = String::new();
         let mut end = None;

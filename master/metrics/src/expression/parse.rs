@@ -16,17 +16,19 @@ const KEYWORDS: [&str; 11] =
 
 pub(super) fn parse(text: &str) -> Result<Node, ParseError> {
     if text.len() > MAX_EXPRESSION {
-        let reason = format!("an expression has at most {MAX_EXPRESSION} characters");
+        let reason = format!("an expression may have at most {MAX_EXPRESSION} characters");
         return Err(ParseError { line: 1, column: 1, reason });
     }
     let mut parser = Parser { tokens: lex(text)?, at: 0, depth: 0, parts: 0 };
     let start = parser.here();
     let root = parser.expression(0)?;
     if *parser.peek() != Token::End {
-        return Err(parser.unexpected("an operator or the end"));
+        return Err(parser.unexpected("an operator or the end of the expression"));
     }
     if root.gives() == Type::Range {
-        return Err(start.error("a range such as [5m] goes into a function: rate(...), avg_over_time(...)"));
+        return Err(start.error(
+            "a range such as [5m] must be passed to a function such as rate(...) or avg_over_time(...)",
+        ));
     }
     Ok(root)
 }
@@ -73,9 +75,9 @@ impl Parser {
             Token::Duration(_) => "a duration".to_owned(),
             Token::Text(text) => format!("{text:?}"),
             Token::Symbol(symbol) => format!("`{symbol}`"),
-            Token::End => "the end".to_owned(),
+            Token::End => "the end of the expression".to_owned(),
         };
-        self.here().error(format!("{wanted} is expected here, not {found}"))
+        self.here().error(format!("expected {wanted}, found {found}"))
     }
 
     fn takes(&mut self, symbol: &str) -> bool {
@@ -111,14 +113,14 @@ impl Parser {
         if self.parts <= MAX_PARTS {
             return Ok(());
         }
-        Err(at.error(format!("an expression has at most {MAX_PARTS} operators and selections")))
+        Err(at.error(format!("an expression may have at most {MAX_PARTS} operators and selectors")))
     }
 
     /// Parses operators that bind more strongly than `weakest`.
     fn expression(&mut self, weakest: u8) -> Parsed<Node> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(self.here().error(format!("nested more than {MAX_DEPTH} deep")));
+            return Err(self.here().error(format!("nested more than {MAX_DEPTH} levels deep")));
         }
         let mut left_at = self.here();
         let mut left = self.unary()?;
@@ -185,9 +187,10 @@ impl Parser {
         };
         if matching.many.is_some() {
             if op.is_set() || matching.on.is_none() {
-                return Err(
-                    at.error("group_left and group_right follow on(...) or ignoring(...) of a calculation")
-                );
+                return Err(at.error(
+                    "group_left and group_right must follow on(...) or ignoring(...) in an arithmetic \
+                         operation or a comparison",
+                ));
             }
             if matches!(self.peek(), Token::Symbol("(")) {
                 matching.include = self.labels()?;
@@ -214,7 +217,7 @@ impl Parser {
     fn unary_body(&mut self, at: Position) -> Parsed<Node> {
         let body = self.expression(BinaryOp::Multiply.strength())?;
         if body.gives() == Type::Range {
-            return Err(at.error("a sign does not go before a range"));
+            return Err(at.error("a range vector cannot have a sign"));
         }
         Ok(body)
     }
@@ -243,7 +246,7 @@ impl Parser {
 
     fn named(&mut self, word: String, at: Position) -> Parsed<Node> {
         if KEYWORDS.contains(&word.to_ascii_lowercase().as_str()) {
-            return Err(at.error(format!("`{word}` is not expected here")));
+            return Err(at.error(format!("unexpected `{word}`")));
         }
         match word.to_ascii_lowercase().as_str() {
             "inf" => return Ok(Node::Number(f64::INFINITY)),
@@ -261,7 +264,8 @@ impl Parser {
         let Some(function) = Function::named(&word) else {
             let known = Function::NAMES.join(", ");
             return Err(at.error(format!(
-                "there is no function {word}; there are sum, avg, min, max, count, stddev, {known}"
+                "unknown function {word}; the supported functions are sum, avg, min, max, count, stddev, \
+                 {known}"
             )));
         };
         self.call(function, &word, at)
@@ -273,7 +277,7 @@ impl Parser {
         let at = self.here();
         let body = self.expression(0)?;
         if body.gives() != Type::Vector {
-            return Err(at.error("several figures are expected here, such as a name"));
+            return Err(at.error("expected an instant vector, such as a metric name"));
         }
         self.expect(")")?;
         let after = if before.is_none() { self.grouping()? } else { None };
@@ -295,7 +299,7 @@ impl Parser {
         self.expect("(")?;
         let mut labels = Vec::new();
         while !self.takes(")") {
-            labels.push(self.word("the name of a label")?);
+            labels.push(self.word("a label name")?);
             if !self.takes(",") && !matches!(self.peek(), Token::Symbol(")")) {
                 return Err(self.unexpected("`,` or `)`"));
             }
@@ -311,7 +315,7 @@ impl Parser {
             let argument_at = self.here();
             let argument = self.expression(0)?;
             if let Some(wanted) = takes.get(arguments.len()).filter(|wanted| **wanted != argument.gives()) {
-                return Err(argument_at.error(format!("{name} takes {} here", described(*wanted))));
+                return Err(argument_at.error(format!("{name} expects {} here", described(*wanted))));
             }
             arguments.push(argument);
             if !self.takes(",") && !matches!(self.peek(), Token::Symbol(")")) {
@@ -337,10 +341,10 @@ impl Parser {
             }
         }
         if name.is_empty() && matchers.is_empty() {
-            return Err(at.error("{} selects everything: a name or a label is required"));
+            return Err(at.error("{} would select every series: specify a metric name or a label"));
         }
         if matchers.len() > MAX_MATCHERS {
-            return Err(at.error(format!("more than {MAX_MATCHERS} labels")));
+            return Err(at.error(format!("more than {MAX_MATCHERS} label matchers")));
         }
         let range = if self.takes("[") { Some(self.range()?) } else { None };
         let offset = if self.takes_word("offset") { self.duration()? } else { Duration::ZERO };
@@ -349,7 +353,7 @@ impl Parser {
 
     fn matcher(&mut self) -> Parsed<Matcher> {
         let at = self.here();
-        let label = self.word("the name of a label")?;
+        let label = self.word("a label name")?;
         let op = match self.peek() {
             Token::Symbol("=") => MatchOp::Equal,
             Token::Symbol("!=") => MatchOp::NotEqual,
@@ -359,7 +363,7 @@ impl Parser {
         };
         self.at += 1;
         let Token::Text(value) = self.peek().clone() else {
-            return Err(self.unexpected("a value in quotes"));
+            return Err(self.unexpected("a quoted value"));
         };
         self.at += 1;
         Matcher::new(label, op, value).map_err(|reason| at.error(reason))
@@ -369,7 +373,7 @@ impl Parser {
         let at = self.here();
         let range = self.duration()?;
         if range.is_zero() {
-            return Err(at.error("a range is longer than zero"));
+            return Err(at.error("a range must be greater than zero"));
         }
         self.expect("]")?;
         Ok(range)
@@ -399,8 +403,8 @@ fn aggregate(word: &str) -> Option<AggregateOp> {
 const fn described(wanted: Type) -> &'static str {
     match wanted {
         Type::Scalar => "a number",
-        Type::Vector => "figures of now, such as a name without [..]",
-        Type::Range => "a range such as name[5m]",
+        Type::Vector => "an instant vector",
+        Type::Range => "a range vector such as name[5m]",
     }
 }
 
@@ -408,21 +412,28 @@ fn check_binary(binary: &Binary, left_at: Position, op_at: Position, right_at: P
     let (left, right) = (binary.left.gives(), binary.right.gives());
     for (side, at) in [(left, left_at), (right, right_at)] {
         if side == Type::Range {
-            return Err(at.error("a range such as [5m] goes into a function: rate(...), avg_over_time(...)"));
+            return Err(at.error(
+                "a range such as [5m] must be passed to a function such as rate(...) or avg_over_time(...)",
+            ));
         }
     }
     let scalars = usize::from(left == Type::Scalar) + usize::from(right == Type::Scalar);
     if binary.op.is_set() && scalars > 0 {
-        return Err(op_at.error("and, or, unless join figures, not numbers: vector(1) makes one of a number"));
+        return Err(op_at.error(
+            "and, or and unless require instant vectors, not numbers: convert a number with vector(), as \
+             in vector(1)",
+        ));
     }
     if binary.is_bool && !binary.op.is_comparison() {
-        return Err(op_at.error("bool follows a comparison only"));
+        return Err(op_at.error("bool is allowed only after a comparison operator"));
     }
     if scalars == 2 && binary.op.is_comparison() && !binary.is_bool {
-        return Err(op_at.error("a comparison of two numbers needs bool: 1 == bool 1"));
+        return Err(op_at.error("a comparison of two numbers requires bool, as in 1 == bool 1"));
     }
     if scalars > 0 && binary.matching != Matching::default() {
-        return Err(op_at.error("on(...) and ignoring(...) go between figures, not numbers"));
+        return Err(
+            op_at.error("on(...) and ignoring(...) are allowed only between instant vectors, not numbers")
+        );
     }
     Ok(())
 }

@@ -111,7 +111,7 @@ fn expressions_mean_what_they_mean_in_prometheus() {
         ("zone_weight * on(zone) group_right up", r#"{node="n1",zone="a"}2 {node="n2",zone="a"}0"#),
         (
             "up * on(zone) zone_weight",
-            r#"error: several figures of the left side have the labels {zone="a"}: on(...), ignoring(...) or group_left are needed"#,
+            r#"error: multiple series on the left side have the labels {zone="a"}: use on(...), ignoring(...) or group_left"#,
         ),
         ("up == 0 or size > 5000 or vector(7)", r#"7 {node="n2",zone="a"}0"#),
         // Aggregation.
@@ -154,32 +154,32 @@ fn expressions_mean_what_they_mean_in_prometheus() {
 #[test]
 fn what_does_not_parse_names_line_and_column() {
     for (text, line, column, reason) in [
-        ("", 1, 1, "a number, a name, a function or `(` is expected here, not the end"),
-        ("up >", 1, 5, "not the end"),
-        ("up and\n  and", 2, 3, "`and` is not expected here"),
-        ("up\n  and {", 2, 8, "the name of a label is expected here, not the end"),
-        ("up{a=1}", 1, 6, "a value in quotes is expected here, not 1"),
+        ("", 1, 1, "expected a number, a name, a function or `(`, found the end of the expression"),
+        ("up >", 1, 5, "found the end of the expression"),
+        ("up and\n  and", 2, 3, "unexpected `and`"),
+        ("up\n  and {", 2, 8, "expected a label name, found the end of the expression"),
+        ("up{a=1}", 1, 6, "expected a quoted value, found 1"),
         ("up{a=~\"(\"}", 1, 4, "pattern"),
-        ("up[5m]", 1, 1, "goes into a function"),
-        ("rate(up)", 1, 6, "rate takes a range such as name[5m] here"),
+        ("up[5m]", 1, 1, "must be passed to a function"),
+        ("rate(up)", 1, 6, "rate expects a range vector such as name[5m] here"),
         ("rate(up[5m], 1)", 1, 1, "rate takes 1 argument(s), not 2"),
         ("predict_linear(up[1h])", 1, 1, "takes 2 argument(s), not 1"),
-        ("foo(up)", 1, 1, "there is no function foo; there are sum"),
-        ("sum(1)", 1, 5, "several figures"),
-        ("1 == 1", 1, 3, "needs bool"),
-        ("1 and up", 1, 3, "join figures, not numbers"),
-        ("up + bool 1", 1, 4, "bool follows a comparison only"),
-        ("up + on(a) 1", 1, 4, "between figures"),
+        ("foo(up)", 1, 1, "unknown function foo; the supported functions are sum"),
+        ("sum(1)", 1, 5, "expected an instant vector"),
+        ("1 == 1", 1, 3, "requires bool"),
+        ("1 and up", 1, 3, "require instant vectors, not numbers"),
+        ("up + bool 1", 1, 4, "bool is allowed only after a comparison operator"),
+        ("up + on(a) 1", 1, 4, "between instant vectors"),
         ("up and on(a) group_left up", 1, 14, "group_left"),
         ("up[5x]", 1, 4, "neither a number nor a duration"),
-        ("up[0s]", 1, 4, "longer than zero"),
-        ("up 5", 1, 4, "an operator or the end is expected here, not 5"),
-        ("up @ 5", 1, 4, "'@' is not expected here"),
-        ("\"up", 1, 1, "does not end"),
-        ("up{a=\"é\"} $", 1, 11, "'$' is not expected"),
+        ("up[0s]", 1, 4, "greater than zero"),
+        ("up 5", 1, 4, "expected an operator or the end of the expression, found 5"),
+        ("up @ 5", 1, 4, "unexpected character '@'"),
+        ("\"up", 1, 1, "unterminated string"),
+        ("up{a=\"é\"} $", 1, 11, "unexpected character '$'"),
         ("1..2", 1, 1, "is not a number"),
-        ("{}", 1, 1, "selects everything"),
-        ("sum(up) by (a b)", 1, 15, "`,` or `)` is expected here, not `b`"),
+        ("{}", 1, 1, "would select every series"),
+        ("sum(up) by (a b)", 1, 15, "expected `,` or `)`, found `b`"),
     ] {
         let error = text.parse::<Expression>().expect_err(text);
         assert_eq!((error.line, error.column), (line, column), "{text}: {error}");
@@ -196,7 +196,7 @@ fn no_expression_is_too_deep_for_a_thread() {
     let with_2_mib = std::thread::Builder::new().stack_size(2 << 20).spawn(|| {
         let long = "1+".repeat(2_000) + "1";
         let error = long.parse::<Expression>().unwrap_err().to_string();
-        assert_eq!(error, "line 1, column 258: an expression has at most 128 operators and selections");
+        assert_eq!(error, "line 1, column 258: an expression may have at most 128 operators and selectors");
         let error = format!("1 +\n{}up", "up+".repeat(100)).parse::<Expression>().unwrap_err();
         assert_eq!((error.line, error.column), (2, 192), "{error}");
         // Rows of operators within functions and signs.
@@ -223,7 +223,7 @@ fn elements_of_a_rule_are_told_apart() {
     assert_eq!(of("1").unwrap(), [Element { labels: Labels::default(), value: 1.0 }]);
     assert_eq!(of("0").unwrap(), []);
     let error = of("{__name__=~\"size|used\"}").unwrap_err();
-    assert_eq!(error.to_string(), "several results have the same labels {node=\"n1\"}");
+    assert_eq!(error.to_string(), "multiple results have the same labels {node=\"n1\"}");
 }
 
 proptest::proptest! {

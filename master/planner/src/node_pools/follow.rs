@@ -60,7 +60,7 @@ fn recovery(pool: &Pool, listing: Option<&Listing>, now: Timestamp) -> Option<&'
     }
     if pool.trouble.starts_with(LIST) {
         let answers = listing.is_some_and(|listing| pool.retry_at.is_none_or(|at| listing.at >= at));
-        return answers.then_some("the provider answers again");
+        return answers.then_some("the provider is responding again");
     }
     // If a node were still needed, it would have been requested again long before this.
     let is_moot = pool.retry_at.is_none_or(|at| now.since(at) >= MOOT_AFTER);
@@ -139,14 +139,14 @@ fn next(
             lost.then(|| {
                 (
                     PoolChange::Gone,
-                    "the provider no longer lists it, and its agent does not answer".to_owned(),
+                    "the provider no longer lists it, and its agent is not responding".to_owned(),
                 )
             })
         }
         PoolPhase::Cordoned | PoolPhase::Draining => {
             let is_wanted = node.is_some_and(|node| node.availability == Availability::Active);
             if is_wanted {
-                return Some((PoolChange::Keep, "a user activated it again".to_owned()));
+                return Some((PoolChange::Keep, "a user reactivated it".to_owned()));
             }
             let empty = record.node.is_none_or(|id| state.occupancy(id).instances == 0);
             match record.phase {
@@ -185,11 +185,11 @@ fn arrival(
     }
     let timeout = provision_timeout(pool, listing);
     if now.since(record.asked_at) >= timeout {
-        let text = format!("no agent came within {} s", timeout.as_secs());
+        let text = format!("no agent registered within {} s", timeout.as_secs());
         return Some((PoolChange::GiveUp, text));
     }
     let lost = unlisted && record.phase == PoolPhase::Arriving;
-    lost.then(|| (PoolChange::GiveUp, "the machine vanished before its agent came".to_owned()))
+    lost.then(|| (PoolChange::GiveUp, "the machine disappeared before its agent registered".to_owned()))
 }
 
 /// Whether this node of the cluster is the machine of the record.

@@ -111,7 +111,7 @@ impl Growth {
                 continue;
             }
             let reason = match pool.held_at(now) {
-                Some(size) if size >= pool.spec.min => format!("set to {size} nodes by hand"),
+                Some(size) if size >= pool.spec.min => format!("manually set to {size} nodes"),
                 _ => format!("at least {} nodes", pool.spec.min),
             };
             self.ask(pool, missing, reason, given);
@@ -131,7 +131,7 @@ impl Growth {
                 if left >= self.unplaced {
                     continue;
                 }
-                let reason = format!("room for {} pending instances", self.unplaced - left);
+                let reason = format!("capacity for {} pending instances", self.unplaced - left);
                 let (pool, node) = (pool.id, record.name.clone());
                 self.keeps.push(PoolStep { pool, node, change: PoolChange::Keep, reason });
                 self.unplaced = left;
@@ -184,24 +184,24 @@ fn refusal(pool: &Pool, listings: &Listings, now: Timestamp, room: u32) -> Optio
     if room == 0 {
         let machines = pool.machines();
         return Some(if machines >= spec.max {
-            format!("it would grow, but has {machines} of at most {} nodes", spec.max)
+            format!("it cannot scale up: it has {machines} of at most {} nodes", spec.max)
         } else {
-            "it would grow, but its limits or the budget of the hour are used up".to_owned()
+            "it cannot scale up: its limits or its hourly budget are exhausted".to_owned()
         });
     }
     if let Some(size) = pool.held_at(now) {
-        return Some(format!("it would grow, but is set to {size} nodes by hand"));
+        return Some(format!("it cannot scale up: it is manually set to {size} nodes"));
     }
     if is_held(pool, NodeOperation::Create, now) {
-        return Some(format!("it would grow, but its provider failed: {}", pool.trouble));
+        return Some(format!("it cannot scale up: its provider failed: {}", pool.trouble));
     }
     let cooled = pool.last_shrunk_at.is_none_or(|at| now.since(at) >= spec.pace.cooldown());
     if !cooled {
-        return Some("it would grow, but is in its cooldown after shrinking".to_owned());
+        return Some("it cannot scale up: it is in the cooldown after a scale-down".to_owned());
     }
     fresh(listings, pool, now)
         .is_none()
-        .then(|| "it would grow, but its provider has not answered yet".to_owned())
+        .then(|| "it cannot scale up: its provider has not responded yet".to_owned())
 }
 
 /// Lower is better.
@@ -266,7 +266,7 @@ fn reason(before: &Trial, best: &Offer<'_>) -> String {
     let more = helped.len().saturating_sub(NAMED);
     let names = helped.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    format!("room for {names}{more}")
+    format!("capacity for {names}{more}")
 }
 
 /// Time from the request for a node until it takes instances, for the slowest pool; `None` = no pool can provide nodes.

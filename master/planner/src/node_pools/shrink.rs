@@ -95,10 +95,12 @@ pub(super) fn idle(
 fn told(one: &Candidate<'_>, quiet: Duration, now: Timestamp) -> Idle {
     let (pool, node) = (one.pool.id, one.record.name.clone());
     let reason = match (one.pool.held_at(now), one.instances) {
-        (Some(size), _) if one.at_once => format!("set to {size} nodes by hand"),
+        (Some(size), _) if one.at_once => format!("manually set to {size} nodes"),
         (None, _) if one.at_once => format!("at most {} nodes", one.pool.spec.max),
-        (_, 0) => format!("nothing was on it for {} s", quiet.as_secs()),
-        (_, count) => format!("for {} s its {count} instances had room elsewhere", quiet.as_secs()),
+        (_, 0) => format!("it was empty for {} s", quiet.as_secs()),
+        (_, count) => {
+            format!("for {} s, its {count} instances would have fit on other nodes", quiet.as_secs())
+        }
     };
     Idle { pool, node, quiet, at_once: one.at_once, reason }
 }

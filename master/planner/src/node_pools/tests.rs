@@ -344,7 +344,7 @@ fn a_minimum_and_a_size_by_hand() {
     world.live(seconds(60));
     assert_eq!(world.phases(burst), [PoolPhase::Joined; 2], "held, although somebody waits");
     let note = world.keeper.notes().get(&burst).cloned().unwrap_or_default();
-    assert!(note.contains("by hand"), "{note}");
+    assert!(note.contains("manually set"), "{note}");
     world.live(seconds(200));
     assert_eq!(world.phases(burst).len(), 3, "the time is over");
 }
@@ -558,7 +558,7 @@ fn nodes_that_never_come_are_one_failure_which_is_over_when_nobody_needs_them() 
         world.pass(seconds(1));
     }
     let pool = world.pool(slow);
-    assert_eq!((pool.failures, pool.trouble.as_str()), (1, "no agent came within 30 s"));
+    assert_eq!((pool.failures, pool.trouble.as_str()), (1, "no agent registered within 30 s"));
     assert_eq!((world.created(), world.told("PoolProviderFailed")), (8, 1));
     world.cluster.scale(web, 1);
     for _ in 0..100 {

@@ -89,7 +89,7 @@ fn incomplete(state: &ClusterState, service: &Service) -> Option<String> {
         Some(JobPhase::Running) => Some(format!("{name} to complete")),
         Some(JobPhase::Failed) => Some(format!("{name} to complete, which has failed")),
         None if service.spec.schedule.is_some() => Some(format!("a run of {name} to complete")),
-        None => Some(format!("{name} to complete, which is no job")),
+        None => Some(format!("{name} to complete, which is not a job")),
     }
 }
 

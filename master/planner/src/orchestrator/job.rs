@@ -150,7 +150,7 @@ fn left_out(draft: &Draft<'_>, slots: &Slots<'_>) -> String {
     let nodes = if all == 1 { "node" } else { "nodes" };
     let more = if all > MOST_NAMED { format!(" and {} more", all - MOST_NAMED) } else { String::new() };
     missed.truncate(MOST_NAMED);
-    format!("{all} {nodes} left out: {}{more}", missed.join(", "))
+    format!("{all} {nodes} skipped: {}{more}", missed.join(", "))
 }
 
 fn verdict(
@@ -207,7 +207,7 @@ fn wind_up<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, run: &JobRun) {
     let held: Vec<_> = slots.held().collect();
     for (_, hold) in held {
         if let Hold::Live(instance) = hold {
-            draft.set_desired(&instance, Desired::Stop, "the job has ended");
+            draft.set_desired(&instance, Desired::Stop, "the job has finished");
         }
     }
     let ttl = slots.service.spec.job.ttl_after_finished;

@@ -112,7 +112,8 @@ impl Readiness {
 #[must_use]
 pub fn readiness(state: &ClusterState, service: &Service) -> Readiness {
     let obstacle = if state.recovery().is_some() {
-        let message = "a recovery is open: nothing is started or stopped until skein recovery finish";
+        let message =
+            "a recovery is in progress: nothing is started or stopped until you run skein recovery finish";
         obstacle(Cause::RecoveryOpen, message.to_owned())
     } else if service.deleting {
         obstacle(Cause::Deleting, "the service is being deleted".to_owned())
@@ -154,7 +155,7 @@ fn held_up(service: &Service) -> Option<Obstacle> {
         }
         (RolloutPhase::AwaitingPromotion, _) => obstacle(
             Cause::AwaitingPromotion,
-            format!("the canaries of generation {generation} are ready: promote them or go back"),
+            format!("the canaries of generation {generation} are ready: promote them or roll back"),
         ),
         // A later change that needed no rollout, such as another number of replicas, supersedes the failure.
         (RolloutPhase::Completed, Some(failure)) if service.updated_at <= rollout.started_at => {
@@ -179,7 +180,7 @@ fn instances(state: &ClusterState, service: &Service) -> Option<Obstacle> {
     if let Some(instance) = current.iter().find(|instance| is_given_up(state, instance)) {
         return obstacle(
             Cause::RestartsExhausted,
-            format!("{} has used up its restarts{}", state.instance_name(instance), because(instance)),
+            format!("{} has reached its restart limit{}", state.instance_name(instance), because(instance)),
         );
     }
     let (ready, wanted) = match service.spec.mode {
@@ -230,7 +231,7 @@ fn because(instance: &Instance) -> String {
 /// All instances run, but the rollout still watches them for failures.
 fn watched(service: &Service) -> Option<Obstacle> {
     let rollout = under_way(service)?;
-    let message = format!("generation {} is ready and is being watched for failures", rollout.generation);
+    let message = format!("generation {} is ready and is being monitored for failures", rollout.generation);
     obstacle(cause_of(rollout), message)
 }
 

@@ -166,11 +166,11 @@ fn finish_successions<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
         if !slots.runs_what_it_should(draft, &successor) || must_leave(draft, slots, &successor).is_some() {
             slots.end_successor(draft, slot, "the service was updated again");
         } else if !ready && may_be_bad {
-            slots.end_successor(draft, slot, "the rollout waits for a user");
+            slots.end_successor(draft, slot, "the rollout is waiting for user action");
         } else if holder_stays && !ready && !may_still_move(draft, slots, &successor) {
             slots.end_successor(draft, slot, "its predecessor no longer has to leave its node");
         } else if !ready && is_overdue(draft, Hold::Live(holder)) {
-            slots.hand_over(draft, slot, "the deadline of the drain has passed");
+            slots.hand_over(draft, slot, "the drain deadline has passed");
         } else if ready {
             let moved = successor.moves_to.and(successor.node);
             let reason =

@@ -133,8 +133,7 @@ fn too_many_failures(
     let count = 1 + failures.count();
     let all = (survey.total + survey.stranded).max(1);
     let too_many = count * 1000 > usize::from(policy.max_failure_permille) * all;
-    too_many
-        .then(|| if count == 1 { first } else { format!("{count} instances failed, among them: {first}") })
+    too_many.then(|| if count == 1 { first } else { format!("{count} instances failed, including: {first}") })
 }
 
 /// What went wrong with an instance of the new generation since the rollout began.

@@ -28,7 +28,7 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
     forget_runs(draft, service, schedule);
     let (Some(schedule), Some(state)) = (schedule, service.schedule) else { return };
     for instance in draft.state.instances_of(service.id) {
-        draft.set_desired(instance, Desired::Remove, "its service has a schedule now");
+        draft.set_desired(instance, Desired::Remove, "its service now has a schedule");
     }
     if !schedule.suspend {
         tick(draft, service, schedule, state);
@@ -66,7 +66,7 @@ fn end_outdated_runs(draft: &mut Draft<'_>, service: &Service) {
             continue;
         };
         let reason =
-            format!("replaced by the next run: nothing of it ran, and {} has changed", service.spec.name);
+            format!("replaced by the next run: it never started, and {} has changed", service.spec.name);
         let (service, generation, verdict) = (run.id, job.generation, JobVerdict::Fail);
         draft.judge_job(JobStep { service, generation, verdict, reason });
     }

@@ -208,7 +208,7 @@ fn a_former_copy_is_never_used_again() {
 
     cluster.accept(remove(second));
     cluster.settle();
-    assert_eq!(place(&cluster, service).2, "1 node: 1 with a former copy of its volumes");
+    assert_eq!(place(&cluster, service).2, "1 node: 1 with a stale copy of its volumes");
     // Both removed nodes come back, with their volumes.
     cluster.accept(remove(first));
     for (id, name) in [(first, "n1"), (second, "n2")] {
@@ -216,7 +216,7 @@ fn a_former_copy_is_never_used_again() {
         cluster.accept(CommandKind::RegisterNode { id, description, incarnation: 2, replaces: None });
     }
     cluster.settle();
-    assert_eq!(place(&cluster, service).2, "2 nodes: 2 with a former copy of its volumes");
+    assert_eq!(place(&cluster, service).2, "2 nodes: 2 with a stale copy of its volumes");
     let waiting = cluster.live(service).remove(0);
     let explained = explain(&cluster.state, &waiting, &BTreeMap::new(), 5).expect("it has a spec");
     assert_eq!((explained.removed[0].nodes, explained.best.len()), (2, 0));

@@ -66,17 +66,17 @@ impl Rated {
         if self.failures != best.failures {
             "the slot failed there recently".to_owned()
         } else if wished + room > 0.0 && wished >= room {
-            format!("constraints: {wished:.4} less")
+            format!("constraints: {wished:.4} lower")
         } else if wished + room > 0.0 {
-            format!("resources: {room:.4} less")
+            format!("resources: {room:.4} lower")
         } else if self.cold != best.cold {
-            "its image may not be there".to_owned()
+            "the node may not have the image".to_owned()
         } else if self.busy_percent != best.busy_percent {
             "the node is busier".to_owned()
         } else if self.instances != best.instances {
             "the node runs more instances".to_owned()
         } else {
-            "equal: the node with the lower id is chosen".to_owned()
+            "tie: the node with the lower id is chosen".to_owned()
         }
     }
 }

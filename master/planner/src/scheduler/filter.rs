@@ -151,7 +151,7 @@ impl fmt::Display for Refusal {
             Self::Constraint(text) => write!(f, "not {text}"),
             Self::Exclusive(value) => write!(f, "exclusive to {value}"),
             Self::AwayFromData(home) => write!(f, "without its local volumes, which are on {home}"),
-            Self::FormerCopy => f.write_str("with a former copy of its volumes"),
+            Self::FormerCopy => f.write_str("with a stale copy of its volumes"),
             Self::OtherSlot => f.write_str("with an instance of its own"),
             Self::Drained => f.write_str("drained"),
             Self::Paused => f.write_str("paused"),

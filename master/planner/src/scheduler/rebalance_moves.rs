@@ -298,7 +298,7 @@ impl<'a> Scheduler<'a> {
         if light {
             let (here, there) = (field.light[from], field.light[to]);
             let gain = here.checked_sub(there + 1)?;
-            let reason = format!("even load: {here} instances that reserve nothing here, {there} there");
+            let reason = format!("balances load: {here} instances without reservations here, {there} there");
             return Some((gain.saturating_mul(100), reason));
         }
         let wanted = side.reservation();
@@ -307,7 +307,7 @@ impl<'a> Scheduler<'a> {
         let there = self.load(field, to, wanted);
         let gain = here.checked_sub(left.max(there))? / 10;
         let reason = format!(
-            "even load: {} % here, {} % there",
+            "balances load: {} % here, {} % there",
             here / 10,
             self.load(field, to, Resources::ZERO) / 10
         );

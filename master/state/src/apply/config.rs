@@ -140,7 +140,7 @@ mod tests {
         let refused = create(&mut cluster, naming(spec("web"), "a"));
         assert!(said(&refused).contains("spec.container.configs[0].config: there is no config \"a\""));
         assert_eq!(made(&mut cluster, 1, "a", "x").outcome, Ok(Outcome::Config(ConfigId::from_random(1))));
-        assert!(said(&made(&mut cluster, 2, "a", "x")).contains("exists already"));
+        assert!(said(&made(&mut cluster, 2, "a", "x")).contains("already exists"));
         assert!(made(&mut cluster, 2, "b", "y").outcome.is_ok());
         let created = create(&mut cluster, naming(spec("web"), "a"));
         let Ok(Outcome::Service(id)) = created.outcome else { panic!("{created:?}") };

@@ -269,7 +269,8 @@ mod tests {
         };
         cluster.accept(fail(false));
         let cause = cluster.state.backups_of(service, SLOT).stopped_for.expect("it stays stopped");
-        let text = "its volumes were not restored: disk full; repeat skein volume restore, or add --cancel";
+        let text =
+            "its volumes were not restored: disk full; run skein volume restore again, or add --cancel";
         assert_eq!(cause.to_string(), text);
         assert!(cluster.apply(stop(&StopCause::Backup)).outcome.is_err(), "its volumes may be incomplete");
         cluster.accept(stop(&restore));

@@ -152,7 +152,7 @@ pub fn node_update(
         found.add("labels", "a label needs a name");
     }
     if drain_within.is_some() && availability != Some(Availability::Drained) {
-        found.add("drain_within", "only a drain has a time: set availability to drained");
+        found.add("drain_within", "a deadline applies only to a drain: set availability to drained");
     }
     found
 }

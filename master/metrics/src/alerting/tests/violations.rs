@@ -20,10 +20,10 @@ fn everything_that_is_wrong_is_named() {
         (
             |c| c.rules[0].annotations = set(&[("a", "{{ range }}")]),
             "rules[0].annotations.a",
-            "{{ range }} is not known",
+            "{{ range }} is not supported",
         ),
         (|c| c.rules[0].labels = set(&[("a-b", "")]), "rules[0].labels.a-b", "is not a name"),
-        (|c| c.disabled = vec!["Nope".to_owned()], "disabled[0]", "no rule of the default pack"),
+        (|c| c.disabled = vec!["Nope".to_owned()], "disabled[0]", "is not a default rule"),
         (|c| c.route.receiver = "x".to_owned(), "route.receiver", "there is no receiver \"x\""),
         (|c| c.route.receiver.clear(), "route.receiver", "is required"),
         (|c| c.route.matchers = vec!["a=b".to_owned()], "route.matchers", "first route"),

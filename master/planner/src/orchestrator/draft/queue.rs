@@ -265,7 +265,7 @@ impl<'a> Draft<'a> {
             Err(unfit) => {
                 let (fit, all) = (unfit.fit, group.len());
                 let text = format!(
-                    "the gang needs room for all {all} instances, there is room for {fit}: {}",
+                    "the gang needs capacity for all {all} instances, but only {fit} would fit: {}",
                     unfit.explanation
                 );
                 group.iter().for_each(|waiting| self.explain(waiting, &text));

@@ -215,7 +215,7 @@ fn a_gang_starts_together_or_not_at_all() {
     cluster.settle();
     assert_eq!(placed(&cluster, sum), 0);
     let why = cluster.live(sum)[0].explanation.clone();
-    assert!(why.starts_with("the gang needs room for all 3 instances, there is room for 2: "), "{why}");
+    assert!(why.starts_with("the gang needs capacity for all 3 instances, but only 2 would fit: "), "{why}");
     // Room that the gang does not take is available for others.
     let mut small = reserving(spec("small"), 3_000, 0);
     small.mode = Mode::Replicated { replicas: 1 };
@@ -456,7 +456,7 @@ fn a_global_job_names_the_nodes_that_it_left_out() {
     let service = cluster.create(ServiceSpec { mode: Mode::GlobalJob, ..job(1, 0) });
     work_off(&mut cluster, service);
     let run = run(&cluster, service);
-    let left_out = "2 nodes left out: n2 (down), n3 (drained)";
+    let left_out = "2 nodes skipped: n2 (down), n3 (drained)";
     assert_eq!((run.phase, run.reason.as_str()), (JobPhase::Completed, left_out));
     let told = cluster.state.events().next_back().map(|event| event.message.clone());
     assert_eq!(told, Some(format!("job sum completed; {left_out}")));

@@ -159,7 +159,7 @@ fn an_instance_without_restarts_left_is_a_failure() {
     roll(&mut cluster);
     let (standing, cause, message) = of(&cluster, service);
     assert_eq!((standing, cause), (DeploymentStatus::Failed, Some(Cause::RestartsExhausted)));
-    assert_eq!(message, "web.1 has used up its restarts: exit code 1");
+    assert_eq!(message, "web.1 has reached its restart limit: exit code 1");
 }
 
 #[test]

@@ -302,7 +302,7 @@ fn an_explanation_tells_what_decides_among_equals() {
         told,
         [
             "",
-            "equal: the node with the lower id is chosen",
+            "tie: the node with the lower id is chosen",
             "the node is busier",
             "the node runs more instances"
         ]
