@@ -34,9 +34,9 @@ const OPENED_WITHIN: Duration = Duration::from_secs(5);
 pub enum NotOpened {
     #[error("is not connected")]
     NotConnected,
-    #[error("is asked for too many {what} at once")]
+    #[error("has too many concurrent {what}")]
     TooMany { what: &'static str },
-    #[error("did not answer")]
+    #[error("did not respond")]
     Late,
 }
 
@@ -194,7 +194,7 @@ mod tests {
         let streams = streams();
         let node = Some(NodeId::from_random(NODE));
         let refused = streams.request(node, |_, _| false).unwrap_err();
-        assert_eq!(refused.to_string(), "is asked for too many numbers at once");
+        assert_eq!(refused.to_string(), "has too many concurrent numbers");
         let stranger = streams.request(Some(NodeId::from_random(2)), |_, _| true).unwrap_err();
         assert_eq!(stranger, NotOpened::NotConnected);
         assert!(streams.awaited().is_empty());

@@ -229,7 +229,7 @@ impl Backups {
         partial.finish(&header).map_err(failed)?;
         if let Err(error) = folder::delete_expired(folder, header.cluster) {
             let folder = folder.display();
-            tracing::warn!(%folder, error = &error as &dyn Error, "old backups were not deleted");
+            tracing::warn!(%folder, error = &error as &dyn Error, "cannot delete old backups");
         }
         Ok(header)
     }
@@ -254,7 +254,7 @@ impl Backups {
             Err(error) => {
                 // It would count as the newest backup.
                 if let Err(error) = folder.delete(&file).await {
-                    tracing::warn!(error = &error as &dyn Error, file, "a damaged backup was not deleted");
+                    tracing::warn!(error = &error as &dyn Error, file, "cannot delete a corrupt backup");
                 }
                 return Err(error.into());
             }
@@ -262,7 +262,7 @@ impl Backups {
         stored.push(StoredBackup { file, bytes, header: header.clone() });
         for old in stored::expired(stored, header.cluster) {
             if let Err(error) = folder.delete(&old.file).await {
-                tracing::warn!(error = &error as &dyn Error, "old backups were not deleted");
+                tracing::warn!(error = &error as &dyn Error, "cannot delete old backups");
                 break;
             }
         }
@@ -303,7 +303,7 @@ impl Backups {
 fn note_broken(broken: usize) {
     if broken > 0 {
         // The masters work with this state, so it is worth a backup.
-        tracing::warn!(broken, "the replicated state violates rules: skein backup verify lists them");
+        tracing::warn!(broken, "the replicated state violates invariants: skein backup verify lists them");
     }
 }
 
@@ -325,6 +325,6 @@ mod tests {
         let ahead = Some(friday + hours(24 * 400));
         assert_eq!(plan.due(ahead, friday), monday, "the clock was wrong when it was made");
         let refused = BackupPlan::new(PathBuf::from("/backups"), "often").unwrap_err();
-        assert!(refused.starts_with("\"often\" is no cron line"), "{refused}");
+        assert!(refused.starts_with("\"often\" is not a valid cron expression"), "{refused}");
     }
 }

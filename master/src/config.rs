@@ -283,7 +283,7 @@ impl Settings {
         let name = self.name.clone().unwrap_or_default();
         check_name("name", &name, &mut wrong);
         if self.data_dir.is_none() {
-            wrong.push("data-dir: a folder is required".to_owned());
+            wrong.push("data-dir: a directory is required".to_owned());
         }
         let joining = self.check_joining(&mut wrong);
         let insecure = self.insecure.unwrap_or(false) || self.is_secured(&joining);
@@ -311,7 +311,7 @@ impl Settings {
         master.liveness.down_after = self.check_down_after(master.liveness.down_after, &mut wrong);
         if let Some(Span(period)) = self.autoscale_period {
             if period < AUTOSCALE.0 || period > AUTOSCALE.1 {
-                wrong.push(format!("autoscale-period: {period:?} is not within 500ms to 1m"));
+                wrong.push(format!("autoscale-period: {period:?} is not between 500ms and 1m"));
             }
             master.autoscale_period = period;
         }
@@ -354,18 +354,25 @@ impl Settings {
         let create = self.new.unwrap_or(false);
         let join = self.join.as_deref().and_then(|text| {
             let parsed = text.trim().split_once('@').and_then(|(token, addresses)| {
-                let addresses: Vec<_> = addresses.split(',').map(|address| address.trim().to_owned()).collect();
+                let addresses: Vec<_> =
+                    addresses.split(',').map(|address| address.trim().to_owned()).collect();
                 let are_valid = addresses.iter().all(|address| is_host_port(address));
                 Some(Join { token: token.parse().ok()?, addresses }).filter(|_| are_valid)
             });
             if parsed.is_none() {
-                wrong.push("join: the complete text is required: skj_...@HOST:PORT, from skein cluster join-token master".to_owned());
+                wrong.push(
+                    "join: the complete value is required: skj_...@HOST:PORT, from skein cluster join-token \
+                     master"
+                        .to_owned(),
+                );
             }
             parsed
         });
         if create && (join.is_some() || self.insecure == Some(true)) {
-            wrong
-                .push("new: begins a secured cluster, so --join and --insecure do not go with it".to_owned());
+            wrong.push(
+                "new: creates a secured cluster, so it cannot be combined with --join or --insecure"
+                    .to_owned(),
+            );
         }
         Joining { key: KeySource { file, create, unlock }, join }
     }
@@ -383,9 +390,8 @@ impl Settings {
             (Some(address), _) if !is_host_port(address) => {
                 wrong.push(format!("advertise-api-address: {address:?} is not HOST:PORT"));
             }
-            (None, Some(api)) if api.ip().is_unspecified() => wrong.push(format!(
-                "advertise-api-address: required, because nobody can be told to connect to {api}"
-            )),
+            (None, Some(api)) if api.ip().is_unspecified() => wrong
+                .push(format!("advertise-api-address: required, because clients cannot connect to {api}")),
             _ => {}
         }
     }
@@ -398,7 +404,7 @@ impl Settings {
                 Some((name, address)) if is_host_port(address) => {
                     check_name("initial-masters", name, wrong);
                     if masters.iter().any(|(known, _)| known == name) {
-                        wrong.push(format!("initial-masters: {name} is there twice"));
+                        wrong.push(format!("initial-masters: {name} is listed twice"));
                     }
                     masters.push((name.to_owned(), address.to_owned()));
                 }
@@ -406,7 +412,7 @@ impl Settings {
             }
         }
         if !masters.is_empty() && masters.iter().all(|(known, _)| known != name) {
-            wrong.push(format!("initial-masters: this master, {name}, must be among them"));
+            wrong.push(format!("initial-masters: must include this master, {name}"));
         }
         masters
     }
@@ -415,7 +421,7 @@ impl Settings {
         let mut timing = Timing::default();
         if let Some(Span(heartbeat)) = self.heartbeat_interval {
             if heartbeat < HEARTBEAT.0 || heartbeat > HEARTBEAT.1 {
-                wrong.push(format!("heartbeat-interval: {heartbeat:?} is not within 10ms to 10s"));
+                wrong.push(format!("heartbeat-interval: {heartbeat:?} is not between 10ms and 10s"));
             }
             timing.heartbeat_ms = millis(heartbeat);
         }
@@ -426,7 +432,7 @@ impl Settings {
         if timing.election_min_ms < timing.heartbeat_ms.saturating_mul(3) {
             let least = Duration::from_millis(timing.heartbeat_ms.saturating_mul(3));
             wrong.push(format!(
-                "election-timeout: at least three heartbeat-intervals are required, {least:?}"
+                "election-timeout: must be at least three times heartbeat-interval ({least:?})"
             ));
         }
         timing
@@ -441,7 +447,7 @@ impl Settings {
         let Some(folder) = &self.backup_dir else {
             let schedule = self.backup_schedule.as_ref().map(|_| "backup-schedule");
             let needless = schedule.into_iter().chain(bucket.names());
-            wrong.extend(needless.map(|name| format!("{name}: needs a folder, --backup-dir")));
+            wrong.extend(needless.map(|name| format!("{name}: requires --backup-dir")));
             return None;
         };
         let target = BackupTarget::of_setting(folder, &bucket).unwrap_or_else(|reasons| {
@@ -468,7 +474,7 @@ fn check_folder(key: &str, folder: Option<PathBuf>, wrong: &mut Vec<String>) -> 
     let folder = folder?;
     match folder.canonicalize() {
         Ok(path) if path.is_dir() => return Some(path),
-        Ok(_) => wrong.push(format!("{key}: {} is not a folder", folder.display())),
+        Ok(_) => wrong.push(format!("{key}: {} is not a directory", folder.display())),
         Err(error) => wrong.push(format!("{key}: {}: {error}", folder.display())),
     }
     None
@@ -490,13 +496,13 @@ fn is_host_port(text: &str) -> bool {
 fn check_listen(key: &str, text: &str, insecure: bool, wrong: &mut Vec<String>) -> Option<SocketAddr> {
     let resolved = text.to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
     let Some(address) = resolved else {
-        wrong.push(format!("{key}: {text:?} is not HOST:PORT of this machine"));
+        wrong.push(format!("{key}: {text:?} is not a HOST:PORT on this machine"));
         return None;
     };
     if !insecure && !address.ip().is_loopback() {
         wrong.push(format!(
-            "{key}: {address} is not a loopback address and nothing is encrypted; begin a secured cluster with --new, or \
-             allow it with --insecure"
+            "{key}: {address} is not a loopback address and traffic is not encrypted; create a secured \
+             cluster with --new, or allow it with --insecure"
         ));
     }
     Some(address)
@@ -534,7 +540,7 @@ mod tests {
             (&["--api-address", "0.0.0.0:7070"][..], "api-address", "--insecure"),
             (&["--cluster-address", "nowhere"], "cluster-address", "HOST:PORT"),
             (&["--initial-masters", "m1"], "initial-masters", "NAME=HOST:PORT"),
-            (&["--initial-masters", "m2=127.0.0.1:1"], "initial-masters", "among them"),
+            (&["--initial-masters", "m2=127.0.0.1:1"], "initial-masters", "must include this master"),
             (&["--initial-masters", "m1=h:1,m1=h:2"], "initial-masters", "twice"),
             (&["--election-timeout", "fast"], "election-timeout", "150ms"),
             (&["--election-timeout", "200ms"], "election-timeout", "450ms"),
@@ -544,14 +550,22 @@ mod tests {
             (&["--log-format", "xml"], "log-format", "json"),
             (&["--provider-dir", "/nowhere/at/all"], "provider-dir", "No such file"),
             (&["--backup-schedule", "@daily"], "backup-schedule", "--backup-dir"),
-            (&["--backup-dir", "b", "--backup-schedule", "often"], "backup-schedule", "no cron line"),
-            (&["--backup-dir", "https://a/b"], "backup-dir", "s3://BUCKET/FOLDER"),
+            (
+                &["--backup-dir", "b", "--backup-schedule", "often"],
+                "backup-schedule",
+                "not a valid cron expression",
+            ),
+            (&["--backup-dir", "https://a/b"], "backup-dir", "s3://BUCKET/PREFIX"),
             (
                 &["--backup-dir", "b", "--backup-region", "a"],
                 "backup-region",
-                "--backup-dir s3://BUCKET/FOLDER",
+                "--backup-dir s3://BUCKET/PREFIX",
             ),
-            (&["--backup-dir", "s3://a", "--backup-schedule", "often"], "backup-dir", "no cron line"),
+            (
+                &["--backup-dir", "s3://a", "--backup-schedule", "often"],
+                "backup-dir",
+                "not a valid cron expression",
+            ),
             (&["--backup-endpoint", "http://a"], "backup-endpoint", "--backup-dir"),
             (&["--colour"], "--colour", "Usage"),
             (&["--api-address", "0.0.0.0:7070", "--insecure"], "advertise-api-address", "required"),

@@ -128,11 +128,11 @@ pub enum HttpError {
     Tls { authority: String, source: io::Error },
     #[error("{authority} does not speak HTTP")]
     Exchange { authority: String, source: hyper::Error },
-    #[error("{authority}: the answer has more than {limit} bytes")]
+    #[error("{authority}: the response exceeds {limit} bytes")]
     TooLong { authority: String, limit: usize },
-    #[error("{authority}: the answer broke off")]
+    #[error("{authority}: the response was interrupted")]
     BrokenOff { authority: String, source: Box<dyn std::error::Error + Send + Sync> },
-    #[error("no answer within {within:?}")]
+    #[error("no response within {within:?}")]
     Late { within: Duration },
     #[error("HTTP status {status}: redirects are not followed{}", .to.as_ref().map(|to| format!(" (it points to {to})")).unwrap_or_default())]
     Redirect { status: u16, to: Option<String> },
@@ -180,12 +180,12 @@ fn target(url: &str) -> Result<Target, String> {
     let is_tls = match uri.scheme_str() {
         Some("http") => false,
         Some("https") => true,
-        Some(other) => return Err(format!("http or https is expected, not {other}")),
+        Some(other) => return Err(format!("the scheme must be http or https, not {other}")),
         None => return Err("the scheme is missing".to_owned()),
     };
     let Some(authority) = uri.authority() else { return Err("the host is missing".to_owned()) };
     if authority.as_str().contains('@') {
-        return Err("credentials belong into a header, not into the URL".to_owned());
+        return Err("credentials belong in a header, not in the URL".to_owned());
     }
     let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
     if host.is_empty() {
@@ -194,7 +194,7 @@ fn target(url: &str) -> Result<Target, String> {
     let usual = if is_tls { 443 } else { 80 };
     let port = match authority.as_str().strip_prefix(authority.host()) {
         Some("") => usual,
-        _ => authority.port_u16().filter(|port| *port != 0).ok_or("the port is none of 1 to 65535")?,
+        _ => authority.port_u16().filter(|port| *port != 0).ok_or("the port must be from 1 to 65535")?,
     };
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
@@ -241,7 +241,7 @@ async fn exchange(call: Call) -> Result<Answer, HttpError> {
 }
 
 fn request(call: Call, target: &Target) -> Result<Request<Full<Bytes>>, HttpError> {
-    let wrong_path = |_| HttpError::Url { reason: "its path cannot be asked for".to_owned() };
+    let wrong_path = |_| HttpError::Url { reason: "its path is not valid in a request".to_owned() };
     let mut request = Request::new(Full::new(call.body));
     *request.method_mut() = call.method;
     *request.uri_mut() = target.path.parse().map_err(wrong_path)?;

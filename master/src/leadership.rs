@@ -235,7 +235,7 @@ impl Leader {
     }
 
     async fn stop(self) {
-        tracing::info!(term = self.term, "this master stops leading");
+        tracing::info!(term = self.term, "this master is no longer the leader");
         self.services.send_replace(None);
         self.tasks.end().await;
         // The start of this term may have set them again meanwhile.
@@ -270,7 +270,7 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTasks) {
     };
     let services = Shared::new(services(&config, sessions));
     start_controllers(&config, &services);
-    tracing::info!(term, "this master leads");
+    tracing::info!(term, "this master is the leader");
     config.services.send_replace(Some(services));
 }
 
@@ -286,7 +286,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
         alerts: alerts.clone(),
         backups: config.backups.clone(),
     };
-    let volumes = VolumeStreams::new("tasks with volumes", dispatch.registry.clone(), tasks.clone());
+    let volumes = VolumeStreams::new("volume tasks", dispatch.registry.clone(), tasks.clone());
     let volumes = LeaderVolumes::new(config.store.clone(), config.security.clone(), Arc::new(volumes));
     LeaderServices {
         volumes: Arc::new(volumes),
@@ -377,7 +377,7 @@ async fn record_tls(config: &LeaderConfig, tasks: &TermTasks) {
 async fn require_tls(store: &Store, command: Command) {
     if let Err(error) = store.propose(command).await {
         // The next leader does it.
-        tracing::warn!(error = &error as &dyn Error, "it was not recorded that the cluster requires TLS");
+        tracing::warn!(error = &error as &dyn Error, "cannot record that the cluster requires TLS");
     }
 }
 
@@ -393,8 +393,8 @@ async fn form_cluster(store: &Store) -> ClusterId {
         let command = Command::by(actor, kind);
         match store.propose(command).await.map(|committed| committed.outcome) {
             Ok(Ok(Outcome::Cluster(id))) => return id,
-            Ok(other) => tracing::error!(?other, "the cluster was not formed"),
-            Err(error) => tracing::warn!(error = &error as &dyn Error, "the cluster was not formed yet"),
+            Ok(other) => tracing::error!(?other, "cannot initialize the cluster"),
+            Err(error) => tracing::warn!(error = &error as &dyn Error, "the cluster is not initialized yet"),
         }
         sleep(RETRY_AFTER).await;
     }
@@ -432,7 +432,7 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
                     Err(error) => {
                         tracing::debug!(
                             error = &error as &dyn Error,
-                            "announcing the addresses failed; trying again"
+                            "announcing the addresses failed; retrying"
                         );
                     }
                 }

@@ -183,10 +183,7 @@ pub fn accept(listener: TcpListener, port: Port, security: Security) -> Incoming
             let (stream, address) = match listener.accept().await {
                 Ok(connection) => connection,
                 Err(error) => {
-                    tracing::warn!(
-                        error = &error as &dyn std::error::Error,
-                        "a connection cannot be accepted"
-                    );
+                    tracing::warn!(error = &error as &dyn std::error::Error, "cannot accept a connection");
                     sleep(RETRY_AFTER).await;
                     continue;
                 }
@@ -200,7 +197,7 @@ pub fn accept(listener: TcpListener, port: Port, security: Security) -> Incoming
                     Ok(Err(error)) => {
                         tracing::debug!(%address, error = &error as &dyn std::error::Error, "handshake failed");
                     }
-                    Err(_) => tracing::debug!(%address, "handshake not finished in time"),
+                    Err(_) => tracing::debug!(%address, "handshake timed out"),
                 }
             });
         }

@@ -31,7 +31,7 @@ pub enum NotifyError {
     Http { url: String, source: HttpError },
     #[error("the message cannot be written")]
     Encode(#[from] serde_json::Error),
-    #[error("not done within {within:?}")]
+    #[error("not completed within {within:?}")]
     Late { within: std::time::Duration },
     #[error(transparent)]
     Program(#[from] program::ProgramError),

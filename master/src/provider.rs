@@ -25,17 +25,17 @@ const MAX_NAME: usize = 253;
 /// Why a call to a provider failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderError {
-    #[error("this master may not run provider programs: start the masters with --provider-dir")]
+    #[error("this master is not allowed to run provider programs: start the masters with --provider-dir")]
     NoFolder,
     #[error("{} cannot be run", program.display())]
     Start { program: PathBuf, source: io::Error },
-    #[error("{program} did not end within {within:?}")]
+    #[error("{program} did not exit within {within:?}")]
     Hangs { program: String, within: Duration },
     #[error("{program} wrote more than {limit} bytes")]
     TooMuch { program: String, limit: u64 },
-    #[error("{program} ended with {status}{said}")]
+    #[error("{program} failed with {status}{said}")]
     Exit { program: String, status: String, said: String },
-    #[error("the answer of {who} is invalid: {reason}")]
+    #[error("the response from {who} is invalid: {reason}")]
     Garbage { who: String, reason: String },
     #[error("{method}: {status}")]
     Call { method: &'static str, status: String },
@@ -83,7 +83,7 @@ fn check_word(what: &str, text: &str) -> Result<(), String> {
     if plain {
         Ok(())
     } else {
-        Err(format!("{what} {:?} is not 1 to {MAX_NAME} characters without blanks", cut(text)))
+        Err(format!("{what} {:?} must be 1 to {MAX_NAME} characters without whitespace", cut(text)))
     }
 }
 

@@ -63,17 +63,17 @@ pub struct PlainCall {
 #[derive(Debug, thiserror::Error)]
 pub enum KeyChangeError {
     #[error(
-        "this master does not have the present cluster key {}: stop it, copy the file cluster.key of another master to {}, and \
-         start it again", .pin.short(), .data_dir.display()
+        "this master does not have the current cluster key {}: stop it, copy cluster.key from another \
+         master to {}, and start it again", .pin.short(), .data_dir.display()
     )]
     Missing { pin: Digest, data_dir: PathBuf },
-    #[error("the new key does not follow on the one of this master")]
+    #[error("the new key is not the successor of this master's key")]
     Unrelated,
     #[error("the unlock key in the state cannot be decrypted")]
     UnlockKey,
     #[error("the cluster key cannot be used")]
     Tls(#[from] rustls::Error),
-    #[error("the cluster key cannot be saved in the data folder")]
+    #[error("the cluster key cannot be saved in the data directory")]
     Save(#[from] io::Error),
 }
 
@@ -295,7 +295,7 @@ impl Security {
                     let error = &error as &dyn std::error::Error;
                     tracing::error!(
                         error,
-                        "no new certificate for the API; the present one works for some weeks"
+                        "cannot renew the API certificate; the current one is valid for a few more weeks"
                     );
                 }
             }
@@ -306,9 +306,6 @@ impl Security {
 /// Memory dumps of a locked master would have its cluster key.
 pub fn disable_core_dumps() {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        tracing::warn!(
-            error = &error as &dyn std::error::Error,
-            "core dumps of this master cannot be turned off"
-        );
+        tracing::warn!(error = &error as &dyn std::error::Error, "cannot disable core dumps");
     }
 }

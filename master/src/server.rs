@@ -335,11 +335,11 @@ impl BoundMaster {
         }
         let api = serving.open_api(&access, self.api);
         let cluster = serving.open_cluster(&access, self.cluster, stop_cluster.clone());
-        tracing::info!(name = self.config.name, api = %self.api_address, cluster = %self.cluster_address, "master runs");
+        tracing::info!(name = self.config.name, api = %self.api_address, cluster = %self.cluster_address, "master started");
         if store.status().waits_to_be_added && !is_joining {
             tracing::info!(
-                "this master belongs to no cluster yet: add it with skein cluster add-master, or restart it with \
-                 --initial-masters to begin a cluster"
+                "this master does not belong to a cluster yet: add it with skein cluster add-master, or \
+                 restart it with --initial-masters to bootstrap a cluster"
             );
         }
         Ok(MasterHandle {
@@ -564,10 +564,10 @@ impl MasterHandle {
                     Ok(Err(error)) => {
                         tracing::warn!(
                             error = &error as &dyn std::error::Error,
-                            "leadership was not handed on"
+                            "cannot hand over leadership"
                         );
                     }
-                    Err(_) => tracing::warn!("leadership was not handed on in time"),
+                    Err(_) => tracing::warn!("cannot hand over leadership in time"),
                 }
             }
             self.halt().await;

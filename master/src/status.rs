@@ -59,7 +59,7 @@ pub enum CallError {
     Compacted(#[from] Compacted),
     #[error("the reader fell too far behind; resume after revision {resume}")]
     SlowConsumer { resume: Revision },
-    #[error("revision {asked} does not exist, the newest is {newest}; start over without after_revision")]
+    #[error("revision {asked} does not exist, the latest is {newest}; start over without after_revision")]
     FutureRevision { asked: Revision, newest: Revision },
     #[error("the write is committed, but this master has not applied revision {revision} yet")]
     NotYetVisible { revision: Revision },
@@ -78,7 +78,8 @@ pub enum CallError {
     #[error(transparent)]
     Denied(#[from] Denied),
     #[error(
-        "this cluster has no cluster key, so it has no users, tokens or secrets: docs/security.md says how to secure it"
+        "this cluster has no cluster key, so it has no users, tokens or secrets: see docs/security.md to \
+         secure it"
     )]
     NoClusterKey,
     #[error(
@@ -87,24 +88,25 @@ pub enum CallError {
     )]
     NodesWithoutKey { names: String },
     #[error(
-        "these masters do not answer with this cluster key and would be cut off: {names}. Start them, and give them the file \
-         cluster.key of this master. Remove those that are gone: skein cluster remove-master"
+        "these masters do not respond with this cluster key and would be disconnected: {names}. Start them, \
+         and copy this master's cluster.key to them. Remove any that no longer exist: skein cluster \
+         remove-master"
     )]
     MastersWithoutKey { names: String },
     #[error(
-        "the leader does not know yet what these nodes run: {names}. They have a few seconds to connect before they count as \
-         down"
+        "the leader does not know yet what these nodes run: {names}. They have a few seconds to connect \
+         before they are marked as down"
     )]
     NodesNotReported { names: String },
-    #[error("the masters still accept plain text: run skein cluster secure --finish first")]
+    #[error("the masters still accept plaintext connections: run skein cluster secure --finish first")]
     AcceptsPlain,
-    #[error("the cluster key was replaced at the same time: skein events -o wide shows who did it")]
+    #[error("the cluster key was replaced concurrently: skein events -o wide shows who replaced it")]
     KeyReplaced,
     #[error("the secret {name} cannot be decrypted: set its content again, or remove it")]
     UnreadableSecret { name: String },
     #[error("this master is locked: run skein cluster unlock on its machine, as root")]
     MasterLocked,
-    #[error("this is not the unlock key of this master: skein cluster lock has printed it")]
+    #[error("this is not the unlock key of this master: use the key that skein cluster lock printed")]
     WrongUnlockKey,
     #[error("this master is not locked")]
     NotLocked,
@@ -122,25 +124,29 @@ pub enum CallError {
 /// Why a call is denied before it reaches a handler.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    #[error("this call needs a login: skein login, or the header authorization: Bearer skt_...")]
+    #[error(
+        "this call requires authentication: run skein login, or send the header authorization: Bearer \
+         skt_..."
+    )]
     NoToken,
     #[error("the token is unknown, expired or revoked: log in again, or ask an admin for a new one")]
     InvalidToken,
     #[error("the token was revoked, or its user deleted")]
     Revoked,
     #[error(
-        "the masters do not know the key of this node: join with a token from skein cluster join-token node"
+        "the masters do not recognize this node's key: join with a token from skein cluster join-token node"
     )]
     UnknownNode,
     #[error("the key of this node has expired: its agent has to renew it")]
     KeyExpired,
-    #[error("this connection belongs to node {node}, which cannot speak for another one")]
+    #[error("this connection belongs to node {node}, which cannot act on behalf of another node")]
     OtherNode { node: String },
     #[error(
-        "this cluster speaks TLS only: log in with skein login, or give the file of skein cluster ca to your client"
+        "this cluster requires TLS: log in with skein login, or configure your client with the CA \
+         certificate from skein cluster ca"
     )]
     NotEncrypted,
-    #[error("{caller} may not make this call: it needs the role {}", role(*needed))]
+    #[error("{caller} is not allowed to make this call: it requires the role {}", role(*needed))]
     Role { caller: String, needed: Access },
 }
 
@@ -187,7 +193,7 @@ impl AccessError {
 pub enum SessionError {
     #[error("the first message must be a Hello, within {within:?}")]
     NoHello { within: Duration },
-    #[error("a Hello is only the first message of a session")]
+    #[error("a Hello is only allowed as the first message of a session")]
     SecondHello,
     #[error("message without content")]
     Empty,
@@ -203,12 +209,13 @@ pub enum SessionError {
         upgrade: &'static str,
     },
     #[error(
-        "the node belongs to cluster {theirs}, not to this one ({ours}): check the agent's --masters, or remove its data folder to join here"
+        "the node belongs to cluster {theirs}, not to this one ({ours}): check the agent's --masters, or \
+         remove its data directory to join this cluster"
     )]
     OtherCluster { ours: String, theirs: String },
     #[error("incarnation {theirs} is older than {known}: another agent with this node id has started since")]
     OldIncarnation { theirs: u64, known: u64 },
-    #[error("the agent has followed a leader of term {theirs}, later than {ours}")]
+    #[error("the agent has seen a leader of term {theirs}, which is later than {ours}")]
     OldTerm { theirs: u64, ours: u64 },
     #[error("a newer session of this node took over")]
     Replaced,
@@ -216,13 +223,14 @@ pub enum SessionError {
     NodeRemoved,
     #[error("no message from the agent for {silence:?}")]
     Silent { silence: Duration },
-    #[error("the agent does not read its messages")]
+    #[error("the agent is not reading its messages")]
     NotReading,
     #[error(
-        "what this node has to be told takes {bytes} bytes, and its agent takes at most {limit} at once: update the agent"
+        "the message for this node has {bytes} bytes, but its agent accepts at most {limit} per message: \
+         update the agent"
     )]
     Oversized { bytes: usize, limit: usize },
-    #[error("no call waits for {what} on stream {id:?}")]
+    #[error("no call is waiting for {what} on stream {id:?}")]
     UnknownStream { what: &'static str, id: String },
 }
 
@@ -441,7 +449,8 @@ fn rejected(rejection: &Rejection) -> ErrorParts {
             .with("request_id", id)
             .violations(&[skein_common::FieldViolation {
                 field: "request_id".to_owned(),
-                description: "was used with another body; take a new one for a new write".to_owned(),
+                description: "was already used with a different request body; use a new ID for each write"
+                    .to_owned(),
             }]),
         Rejection::FailedPrecondition { precondition, .. } => {
             ErrorParts::new(Code::FailedPrecondition, "FAILED_PRECONDITION").precondition(*precondition)

@@ -241,7 +241,7 @@ async fn a_master_is_not_removed_when_the_others_have_no_quorum() {
     for removed in [alive, leader] {
         let refused = cluster.store(alive).remove_master(&cluster.name(removed)).await.unwrap_err();
         assert!(matches!(refused, MembershipError::Refused(_)), "{refused}");
-        let next = format!("start {} again or remove it first", cluster.name(dead));
+        let next = format!("restart {} or remove it first", cluster.name(dead));
         assert!(refused.to_string().contains(&next), "{refused}");
     }
     cluster.write(5..10).await;

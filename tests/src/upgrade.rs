@@ -211,7 +211,7 @@ impl Upgrade {
         let request = v1::ApplyServiceRequest { spec: Some(new_function()), ..Default::default() };
         let expected = match self.cluster.masters.get(index + 1) {
             Some(next) => format!("{} runs an earlier version: upgrade it", next.process.name()),
-            None => "can still go back to the version before".to_owned(),
+            None => "can still be downgraded to the previous version".to_owned(),
         };
         wait::until("a function that not all masters know is refused", LIMIT, async || {
             let answer = self.cluster.client.services(index).apply_service(request.clone()).await;

@@ -4,17 +4,17 @@
 //! only on a slow machine, so the tests that expect them would rarely show that a message was reworded.
 
 /// From masters whose peers are killed, or stopped one by one as at the end of every test.
-pub const STOPPED_MASTERS: &[&str] = &["master unreachable", "leadership was not handed on"];
+pub const STOPPED_MASTERS: &[&str] = &["master unreachable", "cannot hand over leadership"];
 /// From masters that run longer than their agents.
-pub const SILENT_NODES: &[&str] = &["too many nodes fell silent at once"];
+pub const SILENT_NODES: &[&str] = &["too many nodes are unresponsive"];
 /// From a leader that loses its majority.
 pub const LOST_QUORUM: &[&str] = &["not committed", "no quorum"];
 /// From a leader that loses its majority while alerts change.
 pub const UNCOMMITTED_ALERTS: &[&str] = &["alerts not committed"];
 /// From a master that was killed during a write.
-pub const TORN_WRITE: &[&str] = &["cut off the end of the Raft log"];
+pub const TORN_WRITE: &[&str] = &["truncated a torn write at the end of the Raft log"];
 /// From an agent that the masters refuse.
-pub const REFUSED_AGENT: &[&str] = &["this master cannot be worked with"];
+pub const REFUSED_AGENT: &[&str] = &["the master rejected this node or is incompatible with it"];
 /// From balancers that learn of a killed instance by failing requests, before its agent reports it.
 pub const KILLED_INSTANCE: &[&str] = &["instance ejected after repeated failures"];
 /// From masters and agents whose clocks jump.

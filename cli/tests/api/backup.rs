@@ -124,7 +124,7 @@ async fn a_backup_is_there_in_full_or_not_at_all() {
     world.lock().unwrap().backup = vec![begin.to_vec()];
     let ended = run(folder.path(), &a, "backup save b").await;
     assert_eq!(ended.code, 1);
-    assert!(ended.err.contains("its end is missing; b was not written"), "{ended:?}");
+    assert!(ended.err.contains("the file is truncated; b was not written"), "{ended:?}");
     assert_eq!(files(folder.path()), saved(b"older"));
 
     world.lock().unwrap().backup = vec![begin.to_vec(), Vec::new()];
@@ -170,8 +170,7 @@ async fn what_is_in_a_backup_is_shown_with_a_key_from_a_file_or_a_master() {
 
     let ended = run(folder.path(), &a, "backup verify b --cluster-key-file other").await;
     let short = cluster_key().pin().short();
-    let expected =
-        format!("skein: b: it was encrypted with cluster key {short}, which is not the given one\n");
+    let expected = format!("skein: b: it was encrypted with cluster key {short}, not with the given key\n");
     assert_eq!((ended.code, ended.err), (1, expected));
     let mut damaged = content(None);
     damaged[300] ^= 1;
@@ -179,7 +178,7 @@ async fn what_is_in_a_backup_is_shown_with_a_key_from_a_file_or_a_master() {
     let ended = run(folder.path(), &a, "backup verify b").await;
     assert_eq!(
         (ended.code, ended.err.as_str()),
-        (1, "skein: b: it is damaged: its checksum does not match\n")
+        (1, "skein: b: it is corrupt: its checksum does not match\n")
     );
 }
 
@@ -188,7 +187,7 @@ async fn the_list_names_the_folder_and_what_went_wrong() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = run(Path::new("/"), &a, "backup ls").await;
-    assert!(ended.err.contains("start all masters with --backup-dir FOLDER"), "{ended:?}");
+    assert!(ended.err.contains("start all masters with --backup-dir DIR"), "{ended:?}");
     let backup = v1::Backup { file: "b".to_owned(), size_bytes: 2048, revision: 7, ..Default::default() };
     world.lock().unwrap().backups = v1::ListBackupsResponse {
         backups: vec![backup],
@@ -220,7 +219,7 @@ async fn a_recovery_is_shown_and_finished() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = run(Path::new("/"), &a, "recovery finish").await;
-    assert_eq!(ended.err, "No recovery is open: the masters work as usual.\n");
+    assert_eq!(ended.err, "No recovery is in progress: the masters are operating normally.\n");
 
     let finding = v1::RecoveryFinding {
         instance_name: "shop_web.2".to_owned(),
@@ -246,6 +245,6 @@ async fn a_recovery_is_shown_and_finished() {
     assert_eq!(rows[2][..4], ["(all)", "n2", "give", "up"]);
     assert!(ended.err.contains("Containers would be lost"), "{ended:?}");
     let ended = run(Path::new("/"), &a, "recovery finish --discard").await;
-    assert_eq!(ended.out, "The recovery is finished: 1 instance adopted, 0 removed, 0 started again.\n");
+    assert_eq!(ended.out, "Recovery finished: 1 instance adopted, 0 removed, 0 started again.\n");
     assert_eq!(world.lock().unwrap().keys("finish_recovery"), ["false", "true"]);
 }

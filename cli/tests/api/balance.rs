@@ -26,7 +26,7 @@ fn port() -> v1::PortBalance {
         ..endpoint("web.1", 300, 0.75)
     };
     let out = v1::EndpointBalance {
-        out: vec!["could not be connected to too often: out on 1 of 3 nodes (n2), 21 s more".to_owned()],
+        out: vec!["too many connection failures: ejected on 1 of 3 nodes (n2), 21 s more".to_owned()],
         ..endpoint("web.2", 100, 0.25)
     };
     v1::PortBalance {
@@ -59,7 +59,7 @@ async fn endpoints_are_shown_with_share_load_and_why_one_is_out() {
     assert_eq!(lines[2][..7], ["web.2", "8080->80", "3", "nodes", "n1", "25.0%", "-"]);
     assert_eq!(lines[3][..2], ["web.1", "80/udp"]);
     assert!(
-        ended.out.contains("could not be connected to too often: out on 1 of 3 nodes (n2)"),
+        ended.out.contains("too many connection failures: ejected on 1 of 3 nodes (n2)"),
         "{}",
         ended.out
     );
@@ -78,5 +78,5 @@ async fn a_service_without_instances_shows_who_waits() {
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "balance").await;
     assert!(ended.out.contains("web: none"), "{}", ended.out);
-    assert!(ended.out.contains("no instance; 4 requests wait; 9 requests refused"), "{}", ended.out);
+    assert!(ended.out.contains("no instances; 4 requests queued; 9 requests rejected"), "{}", ended.out);
 }

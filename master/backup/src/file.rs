@@ -79,17 +79,17 @@ pub struct Encryption {
 pub enum BackupError {
     #[error("it cannot be read")]
     Io(#[from] io::Error),
-    #[error("it is not a backup of Skein's")]
+    #[error("it is not a Skein backup")]
     Foreign,
-    #[error("it has the format {0:?}, which this version does not know: use a newer version")]
+    #[error("this version does not support backup format {0:?}: use a newer version")]
     UnknownFormat(String),
-    #[error("it is damaged: {0}")]
+    #[error("it is corrupt: {0}")]
     Damaged(&'static str),
-    #[error("it is encrypted: name the file with cluster key {cluster_key} with --cluster-key-file")]
+    #[error("it is encrypted: pass the file that contains cluster key {cluster_key} with --cluster-key-file")]
     NoKey { cluster_key: String },
-    #[error("it was encrypted with cluster key {cluster_key}, which is not the given one")]
+    #[error("it was encrypted with cluster key {cluster_key}, not with the given key")]
     OtherKey { cluster_key: String },
-    #[error("this version cannot read its state, which version {version} wrote: {reason}")]
+    #[error("this version cannot read its state, which was written by version {version}: {reason}")]
     Unreadable { version: String, reason: String },
 }
 
@@ -168,7 +168,7 @@ impl<R: Read + Seek> Backup<R> {
             return Err(BackupError::Damaged("its checksum does not match"));
         }
         if input.read(&mut [0])? != 0 {
-            return Err(BackupError::Damaged("something follows its end"));
+            return Err(BackupError::Damaged("there is unexpected data at the end of the file"));
         }
         input.seek(SeekFrom::Start(text.len() as u64))?;
         Ok(Self { header, text, input })
@@ -204,7 +204,7 @@ impl<R: Read + Seek> Backup<R> {
         })?;
         match blocks.read(&mut [0])? {
             0 => Ok(state),
-            _ => Err(BackupError::Damaged("something follows the state")),
+            _ => Err(BackupError::Damaged("there is unexpected data after the state")),
         }
     }
 }
@@ -256,7 +256,7 @@ impl<R: Read> Hashed<R> {
         let [is_last, length @ ..] = start;
         let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
         if is_last > 1 || length > BLOCK + TAG {
-            return Err(BackupError::Damaged("a block has no valid beginning"));
+            return Err(BackupError::Damaged("a block has an invalid header"));
         }
         block.resize(length, 0);
         self.read_exact(block)?;
@@ -266,7 +266,7 @@ impl<R: Read> Hashed<R> {
 
 fn cut(error: io::Error) -> BackupError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => BackupError::Damaged("its end is missing"),
+        io::ErrorKind::UnexpectedEof => BackupError::Damaged("the file is truncated"),
         _ => BackupError::Io(error),
     }
 }
@@ -283,7 +283,7 @@ fn read_lines<R: Read>(source: &mut Hashed<R>) -> Result<(Header, String), Backu
     }
     let second = source.read_line(LONGEST_HEADER)?;
     let header = second.as_ref().and_then(|line| serde_json::from_str(line).ok());
-    let header = header.ok_or(BackupError::Damaged("its second line is no header"))?;
+    let header = header.ok_or(BackupError::Damaged("its second line is not a valid header"))?;
     Ok((header, first + &second.unwrap_or_default()))
 }
 

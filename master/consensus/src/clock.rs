@@ -89,7 +89,7 @@ impl Reading {
                 let seconds = time.since(expected).as_secs();
                 tracing::warn!(
                     seconds,
-                    "the clock was set forward; the cluster follows if it stays so for a minute"
+                    "the clock was set forward; the cluster adopts the new time if it persists for a minute"
                 );
                 instant
             });

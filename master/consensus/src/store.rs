@@ -124,15 +124,15 @@ impl StoreOptions {
 /// Why a store cannot be opened. The messages name the file and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("cannot use the data folder {}", folder.display())]
+    #[error("cannot use the data directory {}", folder.display())]
     Folder { folder: PathBuf, source: io::Error },
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Log(#[from] OpenLogError),
     #[error(
-        "the snapshot cannot be used; delete everything in the data folder except cluster.key, and start this master \
-         again without `new`: the other masters have the data"
+        "the snapshot cannot be used; delete everything in the data directory except cluster.key, and \
+         restart this master without `new`: the other masters have the data"
     )]
     Snapshot(#[source] SnapshotError),
     #[error(transparent)]
@@ -408,7 +408,7 @@ impl Store {
             self.0.stop.cancel();
             self.0.tasks.wait().await;
             if let Err(error) = self.0.raft.shutdown().await {
-                tracing::warn!(error = &error as &dyn std::error::Error, "consensus ended with an error");
+                tracing::warn!(error = &error as &dyn std::error::Error, "consensus stopped with an error");
             }
             let closed = self.0.closed.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(closed) = closed {

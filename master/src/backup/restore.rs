@@ -68,9 +68,10 @@ pub enum RestoreError {
     Settings(Vec<String>),
     #[error(transparent)]
     Bucket(#[from] BucketError),
-    #[error("a master still runs on {}: stop it first", folder.display())]
+    #[error("a master is still running on {}: stop it first", folder.display())]
     Running { folder: PathBuf },
-    #[error("the backup has no master {name}: give its --cluster-address HOST:PORT, or the --name of one of {}", known.join(", "))]
+    #[error("the backup has no master {name}: specify its --cluster-address HOST:PORT, or the --name of one of \
+         {}", known.join(", "))]
     UnknownMaster { name: String, known: Vec<String> },
     #[error(transparent)]
     ClusterKey(#[from] ClusterKeyError),
@@ -105,20 +106,24 @@ impl fmt::Display for Restored {
         writeln!(f, "{} is now the only master of its cluster.", me.name)?;
         writeln!(f, "It has everything up to revision {revision} of {created_at}, {age} ago.")?;
         if let Some(kept) = &self.kept {
-            writeln!(f, "The old data is in {}; delete it when the cluster works.", kept.display())?;
+            writeln!(f, "The old data is in {}; delete it once the cluster is healthy.", kept.display())?;
         }
         if self.broken > 0 {
-            writeln!(f, "The state violates {} rules; skein backup verify lists them.", self.broken)?;
+            writeln!(f, "The state violates {} invariants; skein backup verify lists them.", self.broken)?;
         }
         if self.accepts_plain {
             writeln!(
                 f,
-                "\nwarning: it also accepts callers in plain text, as it did when the backup was made, until you run"
+                "\nwarning: it also accepts plaintext connections, as it did when the backup was taken, \
+                 until you run"
             )?;
             writeln!(f, "skein cluster secure --finish")?;
         }
-        writeln!(f, "\nnext: start {} with this data folder and its usual settings", me.name)?;
-        writeln!(f, "It changes no container until you have looked at what runs and finish the recovery:")?;
+        writeln!(f, "\nnext: start {} with this data directory and its usual settings", me.name)?;
+        writeln!(
+            f,
+            "It does not change any container until you review what is running and finish the recovery:"
+        )?;
         writeln!(f, "  skein recovery ls")?;
         writeln!(f, "  skein recovery finish")?;
         add_others(f, &self.others)
@@ -163,7 +168,10 @@ pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, Resto
             if folder.exists()
                 && let Err(error) = copy_other_files(&folder, new)
             {
-                tracing::warn!(error = &error as &dyn Error, "some files of the old folder were not copied");
+                tracing::warn!(
+                    error = &error as &dyn Error,
+                    "some files in the old data directory were not copied"
+                );
             }
             Ok(())
         };

@@ -55,9 +55,9 @@ pub enum RestoreTestError {
     Missing { target: String },
     #[error("cannot restore {file}")]
     Backup { file: String, source: BackupError },
-    #[error("{file} violates {count} rules, such as: {first}")]
+    #[error("{file} violates {count} invariants, such as: {first}")]
     Broken { file: String, count: usize, first: String },
-    #[error("the planner cannot work with the state in {file}")]
+    #[error("the planner cannot process the state in {file}")]
     Planner { file: String, source: io::Error },
 }
 

@@ -63,13 +63,13 @@ impl BackupTarget {
         }
         if path.to_string_lossy().contains("://") {
             return Err(vec![format!(
-                "backup-dir: {} is neither a folder nor s3://BUCKET/FOLDER",
+                "backup-dir: {} is neither a directory nor s3://BUCKET/PREFIX",
                 path.display()
             )]);
         }
         let needless: Vec<String> = bucket
             .names()
-            .map(|name| format!("{name}: needs a bucket, --backup-dir s3://BUCKET/FOLDER"))
+            .map(|name| format!("{name}: requires a bucket: set --backup-dir s3://BUCKET/PREFIX"))
             .collect();
         if needless.is_empty() { Ok(Self::Folder(path.to_owned())) } else { Err(needless) }
     }

@@ -191,7 +191,7 @@ impl Alarms {
             problems.into_iter().map(|one| (one.rule, one.problem)).collect();
         let mut facts = self.shared.lock();
         for (rule, problem) in problems.iter().filter(|(rule, _)| !facts.problems.contains_key(*rule)) {
-            tracing::warn!(rule, problem, "alert rule cannot be evaluated; its alerts stay as they are");
+            tracing::warn!(rule, problem, "alert rule cannot be evaluated; its alerts keep their state");
         }
         facts.problems = problems;
     }
@@ -288,7 +288,7 @@ impl Alarms {
             Some(problem) => {
                 tally.failed += 1;
                 if tally.problem.is_none() {
-                    tracing::info!(receiver, problem, "notification failed; trying again");
+                    tracing::info!(receiver, problem, "notification failed; retrying");
                 }
             }
         }
@@ -313,7 +313,7 @@ impl Alarms {
             }
             Err(error) => {
                 let error = &error as &dyn Error;
-                tracing::warn!(error, "alerts not committed; trying again");
+                tracing::warn!(error, "alerts not committed; retrying");
                 false
             }
         }

@@ -125,7 +125,7 @@ async fn watch(store: Store, usage: Arc<UsageStore>, autoscaling: Arc<LeaderAuto
         let began = Instant::now();
         // The alert ClockSet reports it.
         if beginning.clock_set().is_some() {
-            tracing::warn!("the clock was changed; the autoscaler starts its windows again");
+            tracing::warn!("the clock was changed; the autoscaler resets its windows");
             beginning = Beginning::now();
             autoscaling.keeper().begin_anew();
         }
@@ -145,7 +145,7 @@ async fn commit(store: &Store, kind: CommandKind) {
             let _ = store.changed().wait_for(|applied| *applied >= committed.revision).await;
         }
         Err(error) => {
-            tracing::warn!(error = &error as &dyn Error, "autoscaling decisions not committed; trying again");
+            tracing::warn!(error = &error as &dyn Error, "autoscaling decisions not committed; retrying");
         }
     }
 }

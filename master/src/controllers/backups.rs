@@ -32,13 +32,13 @@ async fn make(store: &Store, backups: &Backups, plan: &BackupPlan) {
         if wait.is_zero()
             && let Err(error) = backups.save(plan).await
         {
-            tracing::error!(error = &error as &dyn Error, "no backup was made; trying again in 10 minutes");
+            tracing::error!(error = &error as &dyn Error, "backup failed; retrying in 10 minutes");
             wait = RETRY_AFTER;
         }
         if backups.is_restore_test_due()
             && let Err(error) = backups.test_restore(plan).await
         {
-            tracing::error!(error = &error as &dyn Error, "the newest backup cannot be restored");
+            tracing::error!(error = &error as &dyn Error, "the latest backup cannot be restored");
         }
         sleep(wait).await;
     }

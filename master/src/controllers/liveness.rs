@@ -104,7 +104,7 @@ async fn judge(store: Store, heard: &NodeContacts, config: LivenessConfig) {
             heard.hold(&judgement.held);
             tracing::warn!(
                 nodes = held,
-                "too many nodes fell silent at once; their instances are not replaced"
+                "too many nodes are unresponsive at the same time; their instances are not replaced"
             );
         }
         if judgement.verdicts.is_empty() {
@@ -114,7 +114,7 @@ async fn judge(store: Store, heard: &NodeContacts, config: LivenessConfig) {
         let actor = Actor::Controller("liveness".to_owned());
         let command = Command::by(actor, kind);
         if let Err(error) = store.propose(command).await {
-            tracing::warn!(error = &error as &dyn Error, "node states not committed; trying again");
+            tracing::warn!(error = &error as &dyn Error, "node states not committed; retrying");
         }
     }
 }

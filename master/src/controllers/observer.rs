@@ -82,7 +82,7 @@ impl Observer {
             match self.store.propose(command).await {
                 Ok(_) => return,
                 Err(error) => {
-                    tracing::warn!(error = &error as &dyn Error, "agent reports not committed; trying again");
+                    tracing::warn!(error = &error as &dyn Error, "agent reports not committed; retrying");
                     sleep(RETRY_AFTER).await;
                 }
             }

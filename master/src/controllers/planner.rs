@@ -138,7 +138,7 @@ impl Planner {
         match self.store.propose(command).await {
             Ok(committed) => self.applied(committed.revision).await,
             Err(error) => {
-                tracing::warn!(error = &error as &dyn Error, "plan not committed; trying again");
+                tracing::warn!(error = &error as &dyn Error, "plan not committed; retrying");
                 // The plan may still be committed. Wait until that is decided before planning again.
                 let _ = self.store.linearize().await;
                 false

@@ -327,7 +327,7 @@ impl Pools {
                 self.store.changed().wait_for(|applied| *applied >= committed.revision).await.is_ok()
             }
             Err(error) => {
-                tracing::warn!(error = &error as &dyn Error, "pool changes not committed; trying again");
+                tracing::warn!(error = &error as &dyn Error, "pool changes not committed; retrying");
                 // The steps may still be committed. Wait until that is decided.
                 let _ = self.store.linearize().await;
                 false

@@ -102,7 +102,7 @@ async fn ask_all(
             let Some((key, service, source)) = waiting.next() else { break };
             asking.spawn(async move {
                 let answer = timeout(WITHIN, ask(&source, &service, &key.1)).await;
-                (key, answer.unwrap_or_else(|_| Err(NoNumber(format!("no answer within {WITHIN:?}")))))
+                (key, answer.unwrap_or_else(|_| Err(NoNumber(format!("no response within {WITHIN:?}")))))
             });
         }
         match asking.join_next().await {
@@ -169,9 +169,9 @@ fn milli(number: f64) -> Result<u64, NoNumber> {
 /// Reads the answer to an instant query: a scalar, or a vector with one sample.
 fn prometheus(body: &[u8]) -> Result<u64, NoNumber> {
     let answer: Value =
-        serde_json::from_slice(body).map_err(|error| NoNumber(format!("no JSON: {error}")))?;
+        serde_json::from_slice(body).map_err(|error| NoNumber(format!("invalid JSON: {error}")))?;
     if answer["status"] != "success" {
-        let error = answer["error"].as_str().unwrap_or("the answer is not one of Prometheus");
+        let error = answer["error"].as_str().unwrap_or("the response is not a Prometheus query result");
         return Err(NoNumber(error.chars().take(200).collect()));
     }
     let result = &answer["data"]["result"];
@@ -179,13 +179,19 @@ fn prometheus(body: &[u8]) -> Result<u64, NoNumber> {
         (Some("scalar"), Some(_)) => result,
         (Some("vector"), Some(series)) => match series.as_slice() {
             [one] => &one["value"],
-            [] => return Err(NoNumber("the query finds nothing".to_owned())),
+            [] => return Err(NoNumber("the query returns no data".to_owned())),
             many => {
-                return Err(NoNumber(format!("the query finds {} series, not one: sum() them", many.len())));
+                return Err(NoNumber(format!(
+                    "the query returns {} series instead of one: aggregate them with sum()",
+                    many.len()
+                )));
             }
         },
         (kind, _) => {
-            return Err(NoNumber(format!("the query is a {}, not one number", kind.unwrap_or("nothing"))));
+            return Err(NoNumber(format!(
+                "the query returns a {}, not a single number",
+                kind.unwrap_or("nothing")
+            )));
         }
     };
     let text = sample[1].as_str().ok_or_else(|| NoNumber("the sample has no value".to_owned()))?;
@@ -194,8 +200,8 @@ fn prometheus(body: &[u8]) -> Result<u64, NoNumber> {
 
 fn json(body: &[u8], pointer: &str) -> Result<u64, NoNumber> {
     let answer: Value =
-        serde_json::from_slice(body).map_err(|error| NoNumber(format!("no JSON: {error}")))?;
-    let found = answer.pointer(pointer).ok_or_else(|| NoNumber(format!("nothing is at {pointer}")))?;
+        serde_json::from_slice(body).map_err(|error| NoNumber(format!("invalid JSON: {error}")))?;
+    let found = answer.pointer(pointer).ok_or_else(|| NoNumber(format!("there is no value at {pointer}")))?;
     match found.as_f64() {
         Some(number) => milli(number),
         None => {

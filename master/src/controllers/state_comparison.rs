@@ -80,21 +80,21 @@ impl StateComparer {
             Some(right) if *right == me => {
                 tracing::error!(
                     masters = differing,
-                    "the states of these masters differ from that of the majority"
+                    "the state of these masters has diverged from the majority"
                 );
                 self.replace(comparison).await
             }
             Some(right) => {
-                tracing::error!(leader = right, "the state of this master is wrong; another one shall lead");
+                tracing::error!(leader = right, "this master's state has diverged; transferring leadership");
                 if let Err(error) = self.store.transfer_leadership(Some(right)).await {
-                    tracing::warn!(error = &error as &dyn Error, "leadership was not handed over");
+                    tracing::warn!(error = &error as &dyn Error, "leadership transfer failed");
                 }
                 Vec::new()
             }
             None => {
                 tracing::error!(
                     masters = differing,
-                    "states differ; which is right depends on a master that is away"
+                    "states have diverged; an unreachable master is needed to determine the correct one"
                 );
                 Vec::new()
             }
@@ -107,7 +107,7 @@ impl StateComparer {
             if self.replaced_at.get(master).is_some_and(|at| at.elapsed() < REPLACE_EVERY) {
                 tracing::error!(
                     master,
-                    "the state differs again soon after it was replaced; check this machine"
+                    "the state diverged again soon after it was replaced; check this machine"
                 );
                 continue;
             }
@@ -115,7 +115,7 @@ impl StateComparer {
             match self.store.replace_state_of(master, comparison.revision).await {
                 Ok(()) => replaced.push(master.clone()),
                 Err(error) => {
-                    tracing::error!(master, error = &error as &dyn Error, "the state was not replaced");
+                    tracing::error!(master, error = &error as &dyn Error, "cannot replace the state");
                 }
             }
         }
@@ -124,5 +124,5 @@ impl StateComparer {
 }
 
 fn log_failure(error: &ProposeError) {
-    tracing::debug!(error = error as &dyn Error, "the states were not compared");
+    tracing::debug!(error = error as &dyn Error, "cannot compare the states");
 }

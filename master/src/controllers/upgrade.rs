@@ -48,7 +48,9 @@ async fn raise(store: &Store, level: Level) {
     let command = Command::by(Actor::Controller("upgrade".to_owned()), CommandKind::RaiseLevel { level });
     match store.propose(command).await {
         Ok(_) => tracing::info!(%level, version = level.version(), "all masters are upgraded"),
-        Err(error) => tracing::debug!(error = &error as &dyn Error, "the level was not raised yet"),
+        Err(error) => {
+            tracing::debug!(error = &error as &dyn Error, "the feature level has not been raised yet")
+        }
     }
 }
 

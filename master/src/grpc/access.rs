@@ -224,7 +224,7 @@ pub(super) fn token(text: &str, purpose: Purpose) -> Result<TokenText, Violation
     match text.parse::<TokenText>() {
         Ok(token) if token.purpose == purpose => return Ok(token),
         Ok(_) => {
-            found.add("token", "this token is for something else: its first letters tell what it is for");
+            found.add("token", "wrong type of token: its prefix shows what it is for");
         }
         Err(error) => found.add("token", error.to_string()),
     }
@@ -312,7 +312,7 @@ fn find(state: &ClusterState, text: &str) -> Result<Digest, Violations> {
     match (matching.next(), matching.next()) {
         (Some(one), None) => return Ok(*one),
         (Some(_), Some(_)) => {
-            found.add("token", format!("several tokens begin with {text}: give more of it"));
+            found.add("token", format!("several tokens begin with {text}: specify a longer prefix"));
         }
         (None, _) => found.add("token", format!("there is no token {text:?}: skein token ls lists them")),
     }

@@ -87,7 +87,7 @@ impl AgentService for Api {
             login_of(&state, &self.security, &request)
         };
         let content = content.ok_or_else(|| {
-            Status::permission_denied("neither an instance of this node nor a route names this config")
+            Status::permission_denied("no route and no instance on this node refers to this config")
         })?;
         Ok(Response::new(v1::FetchConfigResponse { content: content.to_vec().into() }))
     }

@@ -119,7 +119,7 @@ impl AlertService for Api {
         let mut checks = Checks::default();
         let id = request.id.parse::<SilenceId>().ok();
         if id.is_none() {
-            checks.add("id", format!("{:?} is not the id of a silence", request.id));
+            checks.add("id", format!("{:?} is not a valid silence ID", request.id));
         }
         let body = ("expire_silence", &request.id);
         let write = checks.write(request.request_id, false, &body).map_err(CallError::from)?;
@@ -261,7 +261,7 @@ fn silence(
             return None;
         }
         _ => {
-            checks.add("silence.ends_at", "either this or lasts is required");
+            checks.add("silence.ends_at", "either this field or `lasts` is required");
             return None;
         }
     };
@@ -300,7 +300,7 @@ fn test_notice(alerts: &Alerts, name: &str, now: Timestamp) -> Result<Notice, Ca
     };
     let mut labels = alerts.config().labels.clone();
     labels.extend([(ALERT_NAME, "SkeinTest"), (SEVERITY, "info")].map(|(k, v)| (k.to_owned(), v.to_owned())));
-    let summary = format!("A test of receiver {name}; nothing is wrong");
+    let summary = format!("Test notification for receiver {name}; no action is needed");
     let alert = Alert {
         labels: labels.clone(),
         annotations: [("summary".to_owned(), summary)].into(),

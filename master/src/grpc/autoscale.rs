@@ -98,7 +98,7 @@ impl AutoscaleService for Api {
                 explained.sentences.extend(
                     failures
                         .iter()
-                        .map(|(name, failure)| format!("The source of {name} says nothing: {failure}.")),
+                        .map(|(name, failure)| format!("The source of {name} returns no value: {failure}.")),
                 );
                 Ok(Response::new(explained))
             }
@@ -143,7 +143,7 @@ impl AutoscaleQuestion {
             ("changes", wire.changes.len(), MAX_PAST),
         ] {
             if length > most {
-                door.found.add(field, format!("{length} are more than {most}"));
+                door.found.add(field, format!("has {length} entries; the limit is {most}"));
             }
         }
         let start_up = door.span("start_up", wire.start_up).unwrap_or(DEFAULT_START_UP);
@@ -202,7 +202,7 @@ struct Door {
 impl Door {
     fn time(&mut self, field: &str, wire: Option<prost_types::Timestamp>) -> Option<Timestamp> {
         let time = wire.map(|wire| timestamp_from_wire("", wire))?;
-        time.map_err(|_| self.found.add(field, "is not a time from 1970 to 9999")).ok()
+        time.map_err(|_| self.found.add(field, "must be a time between the years 1970 and 9999")).ok()
     }
 
     fn span(&mut self, field: &str, wire: Option<prost_types::Duration>) -> Option<Duration> {
@@ -212,7 +212,7 @@ impl Door {
 
     fn milli(&mut self, field: &str, number: f64) -> u64 {
         if !number.is_finite() || number < 0.0 {
-            self.found.add(field, format!("{number} is not a number from 0 on"));
+            self.found.add(field, format!("{number} is not a non-negative number"));
             return 0;
         }
         // The cast saturates: a value beyond 64 bits becomes the largest one.
@@ -284,13 +284,13 @@ impl Door {
             let at = format!("metrics[{index}]");
             let Some(metric) = self.metric(policy, &format!("{at}.metric"), &wire.metric) else { continue };
             if matches!(metric, Metric::Cpu | Metric::Memory) {
-                self.found.add(format!("{at}.metric"), format!("{metric} is a number of instances"));
+                self.found.add(format!("{at}.metric"), format!("{metric} is a per-instance metric"));
                 continue;
             }
             let value_milli = self.milli(&format!("{at}.value"), wire.value);
             let recent_milli = wire.recent.map(|recent| self.milli(&format!("{at}.recent"), recent));
             if shared.insert(metric, Shared { value_milli, recent_milli }).is_some() {
-                self.found.add(format!("{at}.metric"), "stands twice");
+                self.found.add(format!("{at}.metric"), "is listed twice");
             }
         }
         shared
@@ -339,7 +339,7 @@ impl Door {
         }
         let [(first, _), (second, _), ..] = samples[..] else { return None };
         if second <= first {
-            self.found.add("demand[1].at", "is not after the one before");
+            self.found.add("demand[1].at", "must be later than the previous one");
             return None;
         }
         let step = second.since(first);
@@ -350,7 +350,10 @@ impl Door {
         };
         if let Some(odd) = samples.windows(2).position(|pair| !is_even(pair)) {
             let at = format!("demand[{}].at", odd + 1);
-            self.found.add(at, format!("is not {step:?} after the one before: demand comes at even steps"));
+            self.found.add(
+                at,
+                format!("must be {step:?} after the previous one: demand samples must be evenly spaced"),
+            );
             return None;
         }
         let horizon = policy.forecast.horizon.unwrap_or(start_up + PERIOD);

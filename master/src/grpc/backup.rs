@@ -68,7 +68,7 @@ impl BackupService for Api {
         let v1::GetBackupKeyRequest { salt, cluster_key: id } = request.into_inner();
         if salt.parse::<Digest>().is_err() {
             let mut found = Violations::default();
-            found.add("salt", "64 hexadecimal digits are expected, as in the header of the file");
+            found.add("salt", "must be 64 hexadecimal digits, as in the file's header");
             return Err(CallError::from(found).into());
         }
         let cluster_key = self.security.cluster_key().ok_or(CallError::NoClusterKey)?;
@@ -123,7 +123,7 @@ impl BackupService for Api {
 async fn list(target: &BackupTarget) -> Result<Vec<StoredBackup>, String> {
     match timeout(LIST_WITHIN, target.list_once()).await {
         Ok(listed) => listed.map_err(|error| with_causes(&error)),
-        Err(_) => Err(format!("{target} was not read within {} s", LIST_WITHIN.as_secs())),
+        Err(_) => Err(format!("reading {target} timed out after {} s", LIST_WITHIN.as_secs())),
     }
 }
 

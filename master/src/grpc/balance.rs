@@ -184,7 +184,7 @@ impl View<'_> {
                 nodes_out.iter().take(NAMED_NODES).map(|(node, _)| self.node_name(*node)).collect();
             let more = if nodes_out.len() > NAMED_NODES { ", …" } else { "" };
             let (count, names) = (nodes_out.len(), names.join(", "));
-            reasons.push(format!("{cause}: out on {count} of {nodes} nodes ({names}{more}){until}"));
+            reasons.push(format!("{cause}: ejected on {count} of {nodes} nodes ({names}{more}){until}"));
         }
         reasons
     }
@@ -201,8 +201,8 @@ fn not_serving(instance: &Instance, in_flight: u32) -> String {
         said.into_iter().find(|text| !text.is_empty()).map(|text| format!(": {text}")).unwrap_or_default();
     if instance.desired > Desired::Run {
         return match in_flight {
-            0 => "it is to stop".to_owned(),
-            count => format!("it is to stop; {count} requests are under way"),
+            0 => "it is stopping".to_owned(),
+            count => format!("it is stopping; {count} requests are in flight"),
         };
     }
     if instance.lost {
@@ -214,10 +214,10 @@ fn not_serving(instance: &Instance, in_flight: u32) -> String {
 /// Groups nodes that send nothing by cause, with the text for each cause.
 fn by_cause(out: &BTreeMap<NodeId, Out>) -> Vec<(&'static str, Vec<(NodeId, Out)>)> {
     let causes = [
-        (OutCause::ServerErrors, "answered 502, 503 or 504 too often"),
-        (OutCause::Unreachable, "could not be connected to too often"),
-        (OutCause::Late, "did not answer in time too often"),
-        (OutCause::Broken, "ended connections before it answered too often"),
+        (OutCause::ServerErrors, "too many 502, 503 or 504 responses"),
+        (OutCause::Unreachable, "too many connection failures"),
+        (OutCause::Late, "too many timeouts"),
+        (OutCause::Broken, "too many connections closed before a response"),
         (OutCause::Check, "checks fail"),
     ];
     let of = |cause| out.iter().filter(move |(_, out)| out.cause == cause).map(|(node, out)| (*node, *out));

@@ -96,12 +96,12 @@ impl Api {
         let status = match stored {
             Ok(Ok(answer)) => return Some(answer.into_inner()),
             Ok(Err(status)) => status,
-            Err(_) => Status::deadline_exceeded("no answer in time"),
+            Err(_) => Status::deadline_exceeded("timed out waiting for a response"),
         };
         tracing::warn!(
             master = member.name,
             reason = status.message(),
-            "it did not save the new cluster key"
+            "a master did not save the new cluster key"
         );
         None
     }

@@ -110,7 +110,7 @@ pub fn control_rollout(
     };
     let control = checks.required("control", control);
     if to.is_some() && !matches!(control, Some(RolloutControl::Undo { .. })) {
-        checks.add("to_generation", "belongs to ROLLOUT_CONTROL_UNDO only");
+        checks.add("to_generation", "is valid only with ROLLOUT_CONTROL_UNDO");
     }
     let expected = checks.etag(&wire.etag);
     let body = ("control_rollout", &reference, control, expected);

@@ -269,11 +269,11 @@ async fn first(requests: &mut Streaming<v1::ExecRequest>) -> Result<v1::ExecStar
     }
     let bytes: usize = start.command.iter().map(String::len).sum();
     if start.command.len() > MAX_ARGUMENTS || bytes > MAX_COMMAND_BYTES {
-        let limits = format!("at most {MAX_ARGUMENTS} arguments of together {MAX_COMMAND_BYTES} bytes");
+        let limits = format!("at most {MAX_ARGUMENTS} arguments with a total of {MAX_COMMAND_BYTES} bytes");
         found.add("start.command", limits);
     }
     if start.environment.keys().any(|name| name.is_empty() || name.contains(['=', '\0'])) {
-        found.add("start.environment", "a name is neither empty nor does it contain `=`");
+        found.add("start.environment", "a name must not be empty or contain `=`");
     }
     if found.0.is_empty() { Ok(start) } else { Err(found.into()) }
 }

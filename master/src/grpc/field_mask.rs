@@ -39,7 +39,7 @@ impl Partial {
         if paths.is_empty() || paths.iter().all(|path| path == "*") {
             return Ok(None);
         }
-        let described = POOL.get_message_by_name(name).ok_or_else(|| vec![format!("{name} is not known")])?;
+        let described = POOL.get_message_by_name(name).ok_or_else(|| vec![format!("{name} is unknown")])?;
         let wrong: Vec<String> = paths.iter().filter_map(|path| find(&described, path).err()).collect();
         if !wrong.is_empty() {
             return Err(wrong);

@@ -63,7 +63,7 @@ impl JoinService for Api {
         self.cluster_key()?;
         let key = match request.extensions().get::<Peer>().map(|peer| peer.kind) {
             Some(PeerKind::Tls { key: Some(key) }) => key,
-            _ => return Err(Status::invalid_argument("an agent shows the key of its node when it connects")),
+            _ => return Err(Status::invalid_argument("an agent must present its node key when it connects")),
         };
         let v1::JoinNodeRequest { token: text, node_id, node_name } = request.into_inner();
         let token = token(&text, Purpose::Join).map_err(CallError::from)?;
@@ -88,7 +88,7 @@ impl JoinService for Api {
     ) -> Answer<v1::RenewNodeKeyResponse> {
         let node = current_call::node().ok_or(CallError::from(AccessError::UnknownNode))?;
         let digest = request.into_inner().key_digest.to_vec().try_into();
-        let next = Digest(digest.map_err(|_| Status::invalid_argument("key_digest: 32 bytes are expected"))?);
+        let next = Digest(digest.map_err(|_| Status::invalid_argument("key_digest: must be 32 bytes"))?);
         self.propose_for_machine(AccessCommand::RenewNodeKey { node, next }).await?;
         // The new key begins to expire when it is used for the first time.
         let key_expires_at = Some(timestamp_to_wire(self.store.now() + NODE_KEY_LIFE));
@@ -108,7 +108,7 @@ impl JoinService for Api {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
         current_call::changes(|| format!("master {name}"));
-        tracing::info!(name, "a new master takes the cluster key");
+        tracing::info!(name, "sending the cluster key to a new master");
         let members = self.store.status().members.into_iter();
         Ok(Response::new(v1::JoinMasterResponse {
             cluster_key: key.to_text(),

@@ -144,8 +144,7 @@ impl LogCalls {
     ) -> BoxFuture<'_, Result<LogStream, CallError>> {
         Box::pin(async move {
             let permit = self.permits.clone().try_acquire_owned();
-            let permit =
-                permit.map_err(|_| CallError::TooMany { what: "calls for logs", limit: MAX_CALLS })?;
+            let permit = permit.map_err(|_| CallError::TooMany { what: "log requests", limit: MAX_CALLS })?;
             let answer = self.forwarder.ask_apart(&request, |leader, request| async move {
                 InstanceServiceClient::new(leader).stream_logs(request).await
             });
@@ -176,13 +175,13 @@ fn start(
 ) -> Result<ReceiverStream<Line>, CallError> {
     if request.previous && request.follow {
         let mut found = Violations::default();
-        found.add("previous", "what has ended cannot be followed");
+        found.add("previous", "the logs of an exited container cannot be followed");
         return Err(found.into());
     }
     let state = store.snapshot();
     let wanted = sources(&state, request.source.as_ref(), request.previous)?;
     if wanted.len() > MAX_SOURCES {
-        return Err(CallError::TooMany { what: "instances in one call for logs", limit: MAX_SOURCES });
+        return Err(CallError::TooMany { what: "instances per log request", limit: MAX_SOURCES });
     }
     let (caller, lines) = mpsc::channel(QUEUE);
     let (sources, added) = mpsc::unbounded_channel();

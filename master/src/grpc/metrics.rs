@@ -66,7 +66,7 @@ fn question(wire: v1::QueryMetricsRequest) -> Result<(Expression, Moments), Viol
     let step = read("step", wire.step).unwrap_or(range / USUAL_MOMENTS);
     if range > LONGEST_RANGE {
         let longest = LONGEST_RANGE.as_secs() / 60;
-        found.add("range", format!("is longer than the {longest} minutes that the leader keeps"));
+        found.add("range", format!("is longer than the leader's retention of {longest} minutes"));
     }
     match expression {
         Ok(expression) => found.into_result((expression, Moments::within(range, step))),

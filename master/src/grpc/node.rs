@@ -95,8 +95,8 @@ fn keep_volumes(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     }
     let (name, list) = (&node.description.name, volume::list(&volumes));
     let message = format!(
-        "node {name} has the only copy of local volumes: {list}; start its agent again to keep them, or give them up with \
-         force (skein node rm {name} --force)"
+        "node {name} has the only copy of local volumes: {list}; restart its agent to keep them, or abandon \
+         them with force (skein node rm {name} --force)"
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
 }

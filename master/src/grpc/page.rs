@@ -48,9 +48,9 @@ impl PageRequest {
         if token.is_empty() {
             return Ok(Self { size, after: None, filter });
         }
-        let (after, of) = decode_token(token).ok_or_else(|| refused("is not a token of this list"))?;
+        let (after, of) = decode_token(token).ok_or_else(|| refused("is not a valid token for this list"))?;
         if of != filter {
-            return Err(refused("belongs to a list with another filter"));
+            return Err(refused("belongs to a list with a different filter"));
         }
         Ok(Self { size, after: Some(after), filter })
     }
@@ -92,7 +92,7 @@ impl PageRequest {
 
 fn refused(reason: &str) -> Violations {
     let mut found = Violations::default();
-    found.add("page_token", format!("{reason}; begin again without one"));
+    found.add("page_token", format!("{reason}; start over without a token"));
     found
 }
 
@@ -172,7 +172,7 @@ mod tests {
         let token = request.cut([1u64, 2].into_iter(), |key| *key, |key| key).next_token;
         assert_eq!(PageRequest::decode(1, &token, "web").unwrap().after, Some(1));
         let other_filter = PageRequest::decode(1, &token, "db");
-        assert!(other_filter.unwrap_err().to_string().contains("another filter"));
+        assert!(other_filter.unwrap_err().to_string().contains("a different filter"));
         let mut flipped = token.clone().into_bytes();
         flipped[5] = if flipped[5] == b'0' { b'1' } else { b'0' };
         for text in ["x", "00", &token[2..], std::str::from_utf8(&flipped).unwrap(), &"é".repeat(17)] {

@@ -186,7 +186,7 @@ pub fn explain(
     let Some(record) = record else {
         let name = &service.spec.name;
         let what = if last_change { "nothing has changed" } else { "nothing has been decided" };
-        let message = format!("{what} for service {name} yet: it is looked at every few seconds");
+        let message = format!("{what} for service {name} yet: it is evaluated every few seconds");
         return Err(Rejection::FailedPrecondition { message, precondition: Precondition::NotAutoscaled });
     };
     let sentences = sentences(service, &record, latest.filter(|_| !last_change));
@@ -208,7 +208,7 @@ fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&Latest>
         let trust = if forecast.trusted {
             "is used"
         } else {
-            "is not used, because the present load or that of yesterday predicted as well"
+            "is not used, because the current load or yesterday's load was an equally good predictor"
         };
         lines.push(format!(
             "The forecast (model {}, {} s ahead, mean error {:.0} %) {trust}.",
@@ -222,7 +222,7 @@ fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&Latest>
     lines.extend(record.limits.iter().map(limit));
     if latest.is_some_and(|latest| !latest.complete) && policy.is_some_and(by_balancers) {
         lines.push(
-            "The service does not shrink now, because some nodes have not reported their requests lately."
+            "The service is not scaling down, because some nodes have not reported their requests recently."
                 .to_owned(),
         );
     }
@@ -241,7 +241,7 @@ fn sentence(proposal: &ProposalRecord) -> String {
     match proposal.replicas {
         Err(broken) => format!("{metric} cannot be read: {broken}."),
         Ok(replicas) => format!(
-            "{what}{metric} is {} of its target and asks for {replicas}.",
+            "{what}{metric} is {} of its target, for a desired count of {replicas}.",
             percent(number(proposal.pressure_permille))
         ),
     }

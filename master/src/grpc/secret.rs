@@ -97,7 +97,7 @@ fn check(name: &str, bytes: usize) -> Result<(), Violations> {
         found.add("name", wrong.description);
     }
     if bytes > MAX_SECRET_BYTES {
-        found.add("content", format!("{bytes} bytes are more than {MAX_SECRET_BYTES}"));
+        found.add("content", format!("has {bytes} bytes; the limit is {MAX_SECRET_BYTES}"));
     }
     found.into_result(())
 }

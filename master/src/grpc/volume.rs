@@ -223,8 +223,8 @@ fn reason(error: VolumeError) -> String {
     match error {
         VolumeError::Unreachable { why, .. } => why,
         VolumeError::Failed { reason, .. } => format!("failed: {reason}"),
-        VolumeError::OldAgent { .. } => "runs an agent of an earlier version".to_owned(),
-        _ => "did not answer".to_owned(),
+        VolumeError::OldAgent { .. } => "runs an older version of the agent".to_owned(),
+        _ => "did not respond".to_owned(),
     }
 }
 
@@ -392,10 +392,10 @@ async fn restore(
 fn check_node(replica: &Replica, node: &Node) -> Result<(), VolumeError> {
     let why = match (node.liveness, node.availability) {
         _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => "has a replica of its own",
-        (Liveness::Unknown | Liveness::Down, _) => "does not answer: choose another node with --to NODE",
+        (Liveness::Unknown | Liveness::Down, _) => "is unreachable: choose another node with --to NODE",
         (Liveness::Ready, Availability::Active) => return Ok(()),
         (Liveness::Ready, _) => {
-            "takes no instances: skein node activate, or choose another one with --to NODE"
+            "does not accept instances: run skein node activate, or choose another node with --to NODE"
         }
     };
     Err(VolumeError::Unreachable { node: node.description.name.clone(), why: why.to_owned() })
@@ -414,13 +414,14 @@ fn check_recovery(
     let holder = holders.filter_map(|one| one.occupies()).next();
     let why = match holder.map(|node| state.node_name(node)) {
         Some(node) => format!(
-            "it ran on {node} when the backup of the cluster was made. If that machine is lost: skein node rm {node} --force. \
-             Otherwise finish the recovery first: skein recovery finish"
+            "it ran on {node} when the cluster backup was taken. If that machine is lost: skein node rm \
+             {node} --force. Otherwise finish the recovery first: skein recovery finish"
         ),
         None if backup.volumes.is_empty() => {
             let id = backup.id.get(..8).unwrap_or(&backup.id);
             format!(
-                "a program in its container reads this backup. Run skein recovery finish, then repeat the command with --backup {id}"
+                "this backup is loaded by a command in its container. Run skein recovery finish, then retry \
+                 with --backup {id}"
             )
         }
         None => return Ok(()),

@@ -53,7 +53,7 @@ impl Checks {
         if bytes > MAX_SPEC_BYTES {
             self.found.add(
                 "spec",
-                format!("{bytes} bytes are more than {MAX_SPEC_BYTES}: move long texts to configs"),
+                format!("has {bytes} bytes; the limit is {MAX_SPEC_BYTES}: move long values to configs"),
             );
             return None;
         }
@@ -110,7 +110,7 @@ impl Checks {
     ) -> Result<Write, Violations> {
         if request_id.len() > MAX_REQUEST_ID {
             let length = request_id.len();
-            self.found.add("request_id", format!("{length} bytes are more than {MAX_REQUEST_ID}"));
+            self.found.add("request_id", format!("has {length} bytes; the limit is {MAX_REQUEST_ID}"));
         }
         let request =
             (!request_id.is_empty()).then(|| RequestKey { id: request_id, fingerprint: fingerprint(body) });

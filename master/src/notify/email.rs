@@ -34,7 +34,7 @@ const MAX_PASSWORD: usize = 1_024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EmailError {
-    #[error("{address:?} is not an address")]
+    #[error("{address:?} is not a valid email address")]
     Address { address: String, source: lettre::address::AddressError },
     #[error("the message cannot be written")]
     Message(#[from] lettre::error::Error),

@@ -55,11 +55,7 @@ async fn watch(store: Store, notifier: Notifier) {
                 Ok(()) => outage.note(notice, now),
                 Err(error) => {
                     let (error, receiver) = (&error as &dyn Error, &notice.receiver.name);
-                    tracing::warn!(
-                        error,
-                        receiver,
-                        "notification of the missing leader failed; trying again"
-                    );
+                    tracing::warn!(error, receiver, "notification of the missing leader failed; retrying");
                 }
             }
         }
@@ -133,9 +129,9 @@ impl Outage {
             [(ALERT_NAME, NO_LEADER), (SEVERITY, "critical"), ("master", master)]
                 .map(|(name, value)| (name.to_owned(), value.to_owned())),
         );
-        let summary = format!("Master {master} knows no leader");
-        let description = "While there is none nothing can be changed and nothing is moved; containers run on. See: \
-                           skein cluster status --stale";
+        let summary = format!("Master {master} has no leader");
+        let description = "Without a leader, no changes are accepted and nothing is rescheduled; containers \
+                           keep running. See: skein cluster status --stale";
         let annotations = [("summary", summary.as_str()), ("description", description)];
         Alert {
             labels,

@@ -176,6 +176,6 @@ pub(super) fn text(notice: &Notice) -> String {
         }
         text.push('\n');
     }
-    text.push_str(&format!("Told as receiver {} of a Skein cluster.\n", notice.receiver.name));
+    text.push_str(&format!("Sent to receiver {} of a Skein cluster.\n", notice.receiver.name));
     text
 }

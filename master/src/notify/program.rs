@@ -23,15 +23,17 @@ const MAX_SAID: u64 = 400;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
-    #[error("this master may not run programs for alerts: start the masters with --alert-programs")]
+    #[error("this master is not allowed to run alert programs: start the masters with --alert-programs")]
     NotAllowed,
-    #[error("{program} is not in {folder}: alerts may only run programs in that folder (--alert-programs)")]
+    #[error(
+        "{program} is not in {folder}: alerts may only run programs in that directory (--alert-programs)"
+    )]
     Outside { program: String, folder: PathBuf },
     #[error("{program} cannot be run")]
     Start { program: String, source: std::io::Error },
-    #[error("{program} did not end within {within:?} and was killed")]
+    #[error("{program} did not exit within {within:?} and was killed")]
     Late { program: String, within: Duration },
-    #[error("{program} ended with {status}{}", if .said.is_empty() { String::new() } else { format!(": {}", .said) })]
+    #[error("{program} failed with {status}{}", if .said.is_empty() { String::new() } else { format!(": {}", .said) })]
     Failed { program: String, status: String, said: String },
 }
 

@@ -113,7 +113,7 @@ async fn programs_are_told_and_bounded() {
     let taken: serde_json::Value = serde_json::from_slice(&taken).unwrap();
     assert_eq!(taken["status"], "firing");
     let failed = tell(program(folder.path(), "echo 'no pager' >&2; exit 3")).await.unwrap_err();
-    assert!(failed.ends_with("page ended with exit status: 3: no pager (perhaps taken: false)"), "{failed}");
+    assert!(failed.ends_with("page failed with exit status: 3: no pager (perhaps taken: false)"), "{failed}");
     let short = Duration::from_millis(500);
     let late = tell_within(short, program(folder.path(), "sleep 60")).await.unwrap_err();
     assert!(late.contains("within 500ms") && late.ends_with("(perhaps taken: true)"), "{late}");

@@ -199,7 +199,7 @@ fn failed(nodes: &[PoolNode], results: Vec<Result<(), ProviderError>>) -> Failur
 fn read(text: &str) -> Result<Vec<Machine>, String> {
     let listed: Listed = serde_json::from_str(text).map_err(|error| format!("{error} in {:?}", cut(text)))?;
     if listed.nodes.len() > MAX_MACHINES {
-        return Err(format!("{} nodes are more than {MAX_MACHINES}", listed.nodes.len()));
+        return Err(format!("{} nodes exceed the limit of {MAX_MACHINES}", listed.nodes.len()));
     }
     let mut machines: Vec<Machine> = Vec::with_capacity(listed.nodes.len());
     for node in listed.nodes {
@@ -208,7 +208,7 @@ fn read(text: &str) -> Result<Vec<Machine>, String> {
             check_word("the name", &node.name)?;
         }
         if machines.iter().any(|known| known.provider_id == node.id) {
-            return Err(format!("the id {:?} is there twice", cut(&node.id)));
+            return Err(format!("the id {:?} is listed twice", cut(&node.id)));
         }
         let state = match node.state {
             State::Creating => MachineState::Creating,

@@ -87,7 +87,7 @@ impl ExternalGrpc {
         match timeout(self.within, call).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(failed(format!("{:?}: {}", status.code(), cut(status.message())))),
-            Err(_) => Err(failed(format!("no answer within {:?}", self.within))),
+            Err(_) => Err(failed(format!("no response within {:?}", self.within))),
         }
     }
 
@@ -132,13 +132,15 @@ impl ExternalGrpc {
         let request = wire::NodeGroupNodesRequest { id: self.id() };
         let instances = self.call("NodeGroupNodes", client.node_group_nodes(request)).await?.instances;
         if instances.len() > MAX_MACHINES {
-            return Err(self.garbage(format!("{} instances are more than {MAX_MACHINES}", instances.len())));
+            return Err(
+                self.garbage(format!("{} instances exceed the limit of {MAX_MACHINES}", instances.len()))
+            );
         }
         let mut machines: Vec<Machine> = Vec::with_capacity(instances.len());
         for instance in instances {
             check_word("the id", &instance.id).map_err(|reason| self.garbage(reason))?;
             if machines.iter().any(|known| known.provider_id == instance.id) {
-                return Err(self.garbage(format!("the instance {:?} is there twice", cut(&instance.id))));
+                return Err(self.garbage(format!("the instance {:?} is listed twice", cut(&instance.id))));
             }
             let state = state(&instance.status.unwrap_or_default());
             machines.push(Machine { provider_id: instance.id, name: String::new(), state });

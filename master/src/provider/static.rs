@@ -16,10 +16,10 @@ impl Provider for Static {
     }
 
     async fn create(&self, call: &Call) -> Failures {
-        call.failed("nodes of a static pool are brought by people")
+        call.failed("a static pool cannot create nodes; add them manually")
     }
 
     async fn delete(&self, call: &Call) -> Failures {
-        call.failed("nodes of a static pool are taken by people")
+        call.failed("a static pool cannot delete nodes; remove them manually")
     }
 }

@@ -76,7 +76,7 @@ impl KeyFiles {
             tracing::warn!(
                 file = %given.display(),
                 newer = %self.data_dir.join(KEY_FILE).display(),
-                "the file with the cluster key has a former key: replace it with the newer file"
+                "the cluster key file contains an old key: replace it with the newer file"
             );
         }
     }

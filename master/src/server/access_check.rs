@@ -104,7 +104,10 @@ pub async fn follow_key(
             match security.follow(&state) {
                 Ok(()) => followed = named,
                 Err(error) => {
-                    tracing::error!(error = &error as &dyn std::error::Error, "cluster key not changed");
+                    tracing::error!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot change the cluster key"
+                    );
                 }
             }
         }
@@ -129,7 +132,10 @@ pub async fn end_plain_text(
     security.accept_plain(false);
     if let Err(error) = joining::require_tls(&data_dir) {
         let error = &error as &dyn std::error::Error;
-        tracing::error!(error, "after a restart this master accepts plain text until it has read its log");
+        tracing::error!(
+            error,
+            "after a restart this master accepts plaintext connections until it has read its log"
+        );
     }
 }
 

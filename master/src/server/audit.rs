@@ -181,7 +181,7 @@ impl Waiting {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         if lines.bytes >= MAX_WAITING {
             if !mem::replace(&mut lines.lost, true) {
-                tracing::warn!("the disk is too slow for the audit log: lines are being lost");
+                tracing::warn!("the disk is too slow for the audit log: lines are being dropped");
             }
             return;
         }

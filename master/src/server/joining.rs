@@ -57,16 +57,19 @@ pub struct Join {
 /// Why a new master did not get the cluster key.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("no master answers at {}: {reason}", .addresses.join(", "))]
+    #[error("no master is reachable at {}: {reason}", .addresses.join(", "))]
     NoAnswer { addresses: Vec<String>, reason: String },
-    #[error("the masters refuse the token: {reason}. Create a new one with skein cluster join-token master")]
+    #[error(
+        "the masters rejected the token: {reason}. Create a new one with skein cluster join-token master"
+    )]
     Refused { reason: String },
     #[error(
-        "{} is missing, but this master has data: copy the file from another master of its cluster, or from your backup. \
-         If its cluster never had a cluster key, docs/security.md says how to secure it", .path.display()
+        "{} is missing, but this master has data: copy the file from another master of its cluster, or from \
+         your backup. If the cluster never had a cluster key, see docs/security.md to secure it",
+        .path.display()
     )]
     KeyLost { path: PathBuf },
-    #[error("the answer of the masters is no cluster key")]
+    #[error("the masters' response is not a valid cluster key")]
     Malformed,
 }
 
@@ -158,8 +161,10 @@ fn joined(data_dir: &Path) -> Vec<String> {
 
 /// Asks the masters for the cluster key until one answers.
 async fn ask(join: &Join, name: &str) -> Result<v1::JoinMasterResponse, StartError> {
-    let pin =
-        join.token.pin.ok_or_else(|| JoinError::Refused { reason: "it is not for masters".to_owned() })?;
+    let pin = join
+        .token
+        .pin
+        .ok_or_else(|| JoinError::Refused { reason: "it is not a join token for masters".to_owned() })?;
     let trust = Trust::cluster(pin)?;
     let until = Instant::now() + ANSWER_WITHIN;
     loop {
@@ -213,7 +218,7 @@ pub(super) async fn take_part(me: MemberNode, others: Vec<String>, trust: Trust)
                 }
                 Err(status) if said != status.message() => {
                     said = status.message().to_owned();
-                    tracing::info!(reason = said, "not a member of the cluster yet; trying again");
+                    tracing::info!(reason = said, "not a member of the cluster yet; retrying");
                 }
                 Err(_) => {}
             }

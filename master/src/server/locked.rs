@@ -50,7 +50,8 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
     let served = serve(incoming, only_unlock, API_FRAME_BYTES, stop.clone());
     tracing::warn!(
         name = config.name,
-        "this master is locked and waits for its unlock key. Run on this machine, as root: skein cluster unlock"
+        "this master is locked and is waiting for its unlock key. Run on this machine, as root: skein \
+         cluster unlock"
     );
     // Otherwise systemd would stop a master that waits too long.
     systemd::ready();

@@ -75,7 +75,7 @@ impl Routes {
             let name = request.uri().path().split('/').nth(1).unwrap_or_default();
             match self.0.get(name) {
                 Some(service) => service.answer(request),
-                None => refuse(Status::unimplemented("this port has no such service")),
+                None => refuse(Status::unimplemented("this service is not available on this port")),
             }
         })
     }

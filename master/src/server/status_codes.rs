@@ -32,7 +32,7 @@ pub(super) fn corrected(services: Handler) -> Handler {
             };
             match answer {
                 Some(answer) => answer.map(with_right_code),
-                None => Ok(Status::deadline_exceeded("the deadline of the call has passed").into_http()),
+                None => Ok(Status::deadline_exceeded("the call's deadline was exceeded").into_http()),
             }
         })
     })

@@ -367,7 +367,7 @@ impl<'a> Session<'a> {
             }
             session_request::Message::Resync(resync) => {
                 let node = self.entry.mailbox.node;
-                tracing::info!(%node, reason = resync.reason, "the agent missed a message and asks for all assignments");
+                tracing::info!(%node, reason = resync.reason, "the agent missed a message; resyncing");
                 self.tell_everything().await
             }
         }

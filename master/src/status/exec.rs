@@ -7,7 +7,7 @@ use super::ErrorParts;
 /// Why a command does not run, or stopped running.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExecError {
-    #[error("{name} does not run: it is {phase}")]
+    #[error("{name} is not running: it is {phase}")]
     NotRunning { name: String, phase: String },
     #[error("{name} has no running instance")]
     NoneRunning { name: String },
@@ -15,7 +15,7 @@ pub enum ExecError {
     Unreachable { name: String, node: String, why: String },
     #[error("{0}")]
     Refused(String),
-    #[error("the connection to {peer} was lost; whether the command still runs is not known")]
+    #[error("the connection to {peer} was lost; the command may still be running")]
     Lost { peer: String },
 }
 

@@ -8,20 +8,20 @@ use super::ErrorParts;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeError {
     #[error(
-        "the cluster does not know where to keep backups of volumes. Choose a folder that all nodes share, or \
-         s3://BUCKET/FOLDER: skein cluster config --set volume_backups.location=PLACE"
+        "no location is configured for volume backups. Choose a directory that all nodes share, or \
+         s3://BUCKET/PREFIX: skein cluster config --set volume_backups.location=LOCATION"
     )]
     NoRepository,
     #[error(
-        "backups of volumes need a secret with their password, and this cluster has no cluster key: docs/security.md says how \
-         to secure it"
+        "volume backups require a secret for their password, but this cluster has no cluster key: see \
+         docs/security.md to secure it"
     )]
     NoClusterKey,
-    #[error("the secret {name} has to hold {what}: skein secret set {name}")]
+    #[error("the secret {name} must contain {what}: skein secret set {name}")]
     NoSecret { name: String, what: &'static str },
     #[error("{node} {why}")]
     Unreachable { node: String, why: String },
-    #[error("the agent of {node} is of an earlier version, which knows no volumes: update it")]
+    #[error("the agent on {node} runs an older version that does not support volumes: update it")]
     OldAgent { node: String },
     #[error("{node}: {reason}")]
     Failed {
@@ -30,21 +30,20 @@ pub enum VolumeError {
         /// The agent has changed no volume.
         unchanged: bool,
     },
-    #[error("the connection to {node} was lost, which ended the task: run the command again")]
+    #[error("the connection to {node} was lost, which aborted the task: run the command again")]
     Lost { node: String },
     #[error("no connected node can read the backups: skein node ls")]
     NoReader,
     #[error(
-        "the volumes of {name} are being saved or restored: wait for the end, then run the command again"
+        "the volumes of {name} are being backed up or restored: wait until that finishes, then run the \
+         command again"
     )]
     Busy { name: String },
-    #[error(
-        "{name} is not ready, and its policy for backups runs programs in it: skein service ps {service}"
-    )]
+    #[error("{name} is not ready, and its backup policy runs commands in it: skein service ps {service}")]
     NotReady { name: String, service: String },
     #[error(
-        "the last restore of {name} has not succeeded, so its volumes may be incomplete: repeat skein volume restore {name}, or \
-         add --cancel"
+        "the last restore of {name} has not succeeded, so its volumes may be incomplete: retry skein volume \
+         restore {name}, or add --cancel"
     )]
     Incomplete { name: String },
     #[error("{name} has no local volumes")]
@@ -54,22 +53,22 @@ pub enum VolumeError {
     #[error("there is no such backup of {name}: skein volume backups {name}")]
     NoBackup { name: String },
     #[error(
-        "this backup of {name} is the output of a program, and its service has no program that reads it: set dump and load in \
-         x-skein.backup"
+        "this backup of {name} is the output of a dump command, but its service has no command to load it: \
+         set dump and load in x-skein.backup"
     )]
     NoLoader { name: String },
     #[error(
-        "{node} has a former copy of the volumes of {name}, and a program can read this backup only into empty ones. \
-         Delete the copy first: skein volume ls --node {node}, then skein volume rm"
+        "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
+         volumes. Delete the copy first: skein volume ls --node {node}, then skein volume rm"
     )]
     FormerCopy { name: String, node: String },
-    #[error("the newest backup of {name} is older than x-skein.backup.on_node_loss allows")]
+    #[error("the latest backup of {name} is older than x-skein.backup.on_node_loss allows")]
     TooOld { name: String },
     #[error("{node} is back")]
     CameBack { node: String },
     #[error("{name} did not stop in time: skein service ps {service}")]
     NotStopped { name: String, service: String },
-    #[error("{name} cannot be restored while a recovery is open: {why}")]
+    #[error("{name} cannot be restored while a recovery is in progress: {why}")]
     RecoveryOpen { name: String, why: String },
     #[error("volume {volume} on {node} has the data of {replica}: remove the service first")]
     InUse { volume: String, node: String, replica: String },
@@ -84,7 +83,7 @@ pub enum VolumeError {
     CopyNotDeleted { error: Box<VolumeError>, reason: Box<VolumeError> },
     #[error("this could not be recorded: {0}")]
     NotRecorded(String),
-    #[error("this master no longer leads; the next leader continues")]
+    #[error("this master is no longer the leader; the next leader will continue")]
     Stopping,
 }
 

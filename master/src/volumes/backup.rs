@@ -38,7 +38,7 @@ impl LeaderVolumes {
             && let Err(error) = self.record(replica, change).await
         {
             let (replica, error) = (&replica.name, &error as &dyn std::error::Error);
-            tracing::warn!(replica, error, "the result of a backup was not recorded");
+            tracing::warn!(replica, error, "cannot record the result of a backup");
         }
         done
     }
@@ -155,7 +155,7 @@ impl LeaderVolumes {
         let _alone = self.repository.write().await;
         if let Err(error) = self.streams.run(node, &state.node_name(node), task, &|_| {}).await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(service, error, "old backups of volumes were not deleted; trying again tomorrow");
+            tracing::warn!(service, error, "cannot delete old volume backups; retrying tomorrow");
         }
     }
 

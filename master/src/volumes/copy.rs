@@ -103,7 +103,7 @@ impl LeaderVolumes {
         }
         deleted.map(drop).inspect_err(|error| {
             let error = error as &dyn std::error::Error;
-            tracing::warn!(backup_id, error, "the saved content of a copied volume was not deleted");
+            tracing::warn!(backup_id, error, "cannot delete the saved content of a copied volume");
         })
     }
 

@@ -20,7 +20,7 @@ pub fn repository(state: &ClusterState, security: &Security) -> Result<v1::Volum
     if !security.has_key() {
         return Err(VolumeError::NoClusterKey);
     }
-    let password = secret(state, security, config.password_secret(), "the password of the backups")?;
+    let password = secret(state, security, config.password_secret(), "the backup password")?;
     let s3 = location.starts_with("s3://").then(|| s3(state, security, config)).transpose()?;
     Ok(v1::VolumeRepository { location, password, s3 })
 }

@@ -167,6 +167,6 @@ fn tell(replica: &Replica, error: &VolumeError, task: &'static str) {
     // Another task works with these volumes, or the next leader will.
     if !matches!(error, VolumeError::Busy { .. } | VolumeError::Stopping) {
         let (replica, error) = (&replica.name, error as &dyn std::error::Error);
-        tracing::warn!(replica, task, error, "a task with volumes failed");
+        tracing::warn!(replica, task, error, "a volume task failed");
     }
 }

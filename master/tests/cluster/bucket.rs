@@ -166,7 +166,7 @@ async fn the_leader_keeps_its_backups_in_a_bucket_from_which_a_cluster_is_restor
         options
     };
     let refused = restore(&options("other")).await.unwrap_err().to_string();
-    assert_eq!(refused, format!("s3://shop/masters: there is no file \"other\"; it has {}", names[0]));
+    assert_eq!(refused, format!("s3://shop/masters: there is no file \"other\"; it contains {}", names[0]));
     let restored = restore(&options(&names[0])).await.unwrap();
     assert!(restored.to_string().starts_with("m1 is now the only master"), "{restored}");
 }
@@ -235,7 +235,7 @@ async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
     server.next([BUSY, Gate::Open, Gate::BreaksAfter(1_500), Gate::Open, wrong]);
     backups.save(&plan).await.unwrap_err();
     let problem = backups.problem().unwrap();
-    assert_eq!(problem, "the new file could not be read back: it is not a backup of Skein's");
+    assert_eq!(problem, "the new file could not be read back: it is not a Skein backup");
     assert_eq!((server.files(), backups.last()), (Vec::new(), None));
 
     backups.save(&plan).await.unwrap();
@@ -250,7 +250,7 @@ async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
     fs::write(&newest, content).unwrap();
     backups.test_restore(&plan).await.unwrap_err();
     let problem = backups.restore_test().unwrap().problem.unwrap();
-    assert!(problem.ends_with("it is damaged: its checksum does not match"), "{problem}");
+    assert!(problem.ends_with("it is corrupt: its checksum does not match"), "{problem}");
     assert_eq!(backups.facts().restore_failed, Some(true));
     cluster.stop().await;
 }
@@ -267,14 +267,14 @@ async fn every_refusal_names_the_cause_and_the_next_step() {
     server.next([BUSY, BUSY, BUSY]);
     assert_eq!(
         said("s3://shop/a").await,
-        "s3://shop/a: SlowDown: Please reduce your request rate; look into the log of the S3 server"
+        "s3://shop/a: SlowDown: Please reduce your request rate; check the S3 server's log"
     );
     server.next([BUSY, BUSY]);
     assert_eq!(server.bucket("s3://shop").list().await.unwrap(), [], "the third try counts");
     for (answer, advice) in [
         (
             "HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code><Message>Request has expired</Message></Error>",
-            "correct the wrong one",
+            "correct the one that is wrong",
         ),
         ("HTTP/1.1 301 Moved\r\nContent-Length: 0\r\n\r\n", "set backup-region"),
         (

@@ -65,7 +65,7 @@ async fn a_plain_cluster_is_secured_while_it_runs() {
         masters.insert(at, Master::start(config).await.unwrap());
         if at == 1 {
             let early = require_tls(&masters[0]).await.unwrap_err();
-            assert!(early.message().contains("would be cut off: m3."), "{early}");
+            assert!(early.message().contains("would be disconnected: m3."), "{early}");
         }
         for one in &masters {
             let mut client = ClusterServiceClient::new(endpoint(one).connect_lazy());

@@ -65,7 +65,7 @@ async fn set_user(channel: Channel) -> Result<(), Status> {
 fn check_refusal(refused: &Status) {
     assert_eq!(
         refused.message(),
-        "this needs all masters at 0.2 or newer; m3 runs an earlier version: upgrade it"
+        "this requires all masters to run 0.2 or newer; m3 runs an earlier version: upgrade it"
     );
     assert_eq!(refused.code(), Code::FailedPrecondition);
 }

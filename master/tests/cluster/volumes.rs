@@ -405,7 +405,7 @@ async fn a_volume_is_copied_through_the_repository_and_leaves_nothing_there() {
     set_password(&channel).await;
 
     let refused = copy(&mut volumes, "n3", "new").await.unwrap_err();
-    assert!(refused.message().contains("the agent of n3 is of an earlier version"), "{refused}");
+    assert!(refused.message().contains("the agent on n3 runs an older version"), "{refused}");
     let refused = copy(&mut volumes, "n2", "../new").await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
     let refused = copy(&mut volumes, "n2", "data").await.unwrap_err();
@@ -469,7 +469,7 @@ async fn a_replica_has_no_other_work_while_its_volume_is_read_for_a_copy() {
     assert!(matches!(next().await, CopyNews::Saved(_)));
     let news = back_up(&mut volumes).await.unwrap();
     let [BackupNews::Error(error)] = news.as_slice() else { panic!("{news:?}") };
-    assert!(error.starts_with("the volumes of db.1 are being saved or restored"), "{error}");
+    assert!(error.starts_with("the volumes of db.1 are being backed up or restored"), "{error}");
     drop(copying);
     while !matches!(next().await, CopyNews::Copied(_)) {}
     let news = back_up(&mut volumes).await.unwrap();

@@ -36,16 +36,16 @@ async fn callers_that_do_not_belong_are_told_so() {
     let ask = || v1::ReadIndexRequest {};
     client.read_index(call(&cluster, 0, ask())).await.unwrap();
 
-    refused(client.read_index(ask()).await, Code::InvalidArgument, "which master");
+    refused(client.read_index(ask()).await, Code::InvalidArgument, "does not identify the calling master");
     let mut stranger = call(&cluster, 0, ask());
     stranger.metadata_mut().insert(FORMATION_KEY, "00000000000000ff".parse().unwrap());
-    refused(client.read_index(stranger).await, Code::FailedPrecondition, "another cluster");
+    refused(client.read_index(stranger).await, Code::FailedPrecondition, "different clusters");
     // A leader also uses its followers' clocks.
     let appends = tokio_stream::iter(Vec::<v1::AppendEntriesRequest>::new());
     let answer = client.append_entries(call(&cluster, 0, appends)).await.unwrap();
     assert!(answer.metadata().contains_key(CLOCK_KEY));
     let astray = call(&cluster, 1, ask());
-    refused(client.read_index(astray).await, Code::FailedPrecondition, "not the one that was meant");
+    refused(client.read_index(astray).await, Code::FailedPrecondition, "not the intended recipient");
     cluster.stop().await;
 }
 
@@ -58,19 +58,19 @@ async fn messages_that_mean_nothing_end_their_call_and_no_more() {
     let junk = || b"junk that is longer than a header".to_vec().into();
 
     let vote = call(&cluster, follower, v1::VoteRequest { payload: junk() });
-    refused(client.vote(vote).await, Code::InvalidArgument, "not Skein's");
+    refused(client.vote(vote).await, Code::InvalidArgument, "not in Skein's format");
     let pre_vote = call(&cluster, follower, v1::PreVoteRequest::default());
-    refused(client.pre_vote(pre_vote).await, Code::InvalidArgument, "too few");
+    refused(client.pre_vote(pre_vote).await, Code::InvalidArgument, "too short");
     let transfer = call(&cluster, follower, v1::TransferLeaderRequest { payload: junk() });
-    refused(client.transfer_leader(transfer).await, Code::InvalidArgument, "not Skein's");
+    refused(client.transfer_leader(transfer).await, Code::InvalidArgument, "not in Skein's format");
     let propose = call(&cluster, follower, v1::ProposeRequest { command: junk() });
-    refused(client.propose(propose).await, Code::FailedPrecondition, "no command");
+    refused(client.propose(propose).await, Code::FailedPrecondition, "not a command");
     let change = call(&cluster, follower, v1::ChangeMembersRequest { change: None });
     refused(client.change_members(change).await, Code::InvalidArgument, "missing");
 
     let appends = tokio_stream::iter([v1::AppendEntriesRequest { payload: junk() }]);
     let mut answers = client.append_entries(call(&cluster, follower, appends)).await.unwrap().into_inner();
-    refused(answers.message().await, Code::InvalidArgument, "not Skein's");
+    refused(answers.message().await, Code::InvalidArgument, "not in Skein's format");
 
     use v1::install_snapshot_request::Part;
     for (part, code) in [

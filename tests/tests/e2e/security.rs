@@ -57,7 +57,7 @@ secrets:
   token: { external: true }
 ";
 /// Why the masters refuse the agent of a removed node.
-const UNKNOWN: &str = "the masters do not know the key of this node";
+const UNKNOWN: &str = "the masters do not recognize this node's key";
 const GET_CALLER: &str = "skein.v1.AccessService/GetCaller";
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
@@ -207,7 +207,7 @@ async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
     let small = write(cluster.folder(), "small.yaml", SMALL)?;
     let with_folder = write(cluster.folder(), "with-folder.yaml", WITH_FOLDER)?;
     for (user, file, stack, reason) in [
-        ("vera", &small, "shop", "vera may not make this call: it needs the role deployer"),
+        ("vera", &small, "shop", "vera is not allowed to make this call: it requires the role deployer"),
         ("dana", &small, "bank", "dana may not change service bank_web"),
         ("dana", &with_folder, "shop", "an admin can allow bind-mounts with skein user add"),
     ] {

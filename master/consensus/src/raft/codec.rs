@@ -54,15 +54,15 @@ pub enum Kind {
 /// Why bytes could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("{length} bytes are too few for a header")]
+    #[error("{length} bytes are too short for a header")]
     Short { length: usize },
-    #[error("these bytes are not Skein's: they start with {found:02x?}")]
+    #[error("the data is not in Skein's format: it starts with {found:02x?}")]
     Magic { found: [u8; 2] },
-    #[error("format version {found} is unknown; this build knows {VERSION}")]
+    #[error("format version {found} is unknown; this build supports {VERSION}")]
     Version { found: u8 },
     #[error("expected kind {expected:?}, found number {found}")]
     Kind { expected: Kind, found: u8 },
-    #[error("the checksum does not match: the bytes were damaged")]
+    #[error("the checksum does not match: the data is corrupt")]
     Checksum,
     #[error("the content cannot be read")]
     Content(#[from] rmp_serde::decode::Error),
@@ -187,7 +187,7 @@ impl TryFrom<Members> for Membership {
             return Ok(Self::default());
         }
         Self::new(members.voters, members.nodes)
-            .map_err(|_| DecodeError::Invalid("the membership contradicts itself"))
+            .map_err(|_| DecodeError::Invalid("the membership is inconsistent"))
     }
 }
 
@@ -311,7 +311,7 @@ impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
             let expected = before.map_or(0, |position| position.index + 1);
             let term = before.map_or(0, |position| position.term);
             if entry.index != expected || entry.term < term || entry.term > append.vote.term {
-                return Err(DecodeError::Invalid("the entries do not follow each other"));
+                return Err(DecodeError::Invalid("the entries are not consecutive"));
             }
             before = Some(Position { term: entry.term, index: entry.index });
         }

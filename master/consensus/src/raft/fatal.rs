@@ -22,7 +22,7 @@ impl FatalHandler {
     #[must_use]
     pub fn exit_process() -> Self {
         Self::new(|reason| {
-            tracing::error!(reason, exit_code = EXIT_STORAGE_FAILED, "this master cannot go on");
+            tracing::error!(reason, exit_code = EXIT_STORAGE_FAILED, "this master cannot continue");
             std::process::exit(EXIT_STORAGE_FAILED)
         })
     }

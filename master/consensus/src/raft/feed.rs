@@ -42,7 +42,7 @@ pub struct Compacted {
 /// Why a feed was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FeedEnd {
-    #[error("the reader was too slow; it may resume after revision {resume}")]
+    #[error("the reader was too slow; it can resume after revision {resume}")]
     Lagged {
         /// The last revision that the reader has received. Resume there; `Compacted` is returned if it is gone.
         resume: Revision,

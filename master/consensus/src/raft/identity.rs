@@ -29,13 +29,15 @@ const FILE: &str = "identity";
 pub enum IdentityError {
     #[error("cannot read or write {}", file.display())]
     Io { file: PathBuf, source: io::Error },
-    #[error("{} is damaged; restore it from a copy, or remove this master and add it again", file.display())]
+    #[error("{} is corrupt; restore it from a copy, or remove this master and add it again", file.display())]
     Corrupt { file: PathBuf, source: DecodeError },
     #[error("{} belongs to master {found:?}, not {expected:?}: start it with its own name", file.display())]
     OtherName { file: PathBuf, found: String, expected: String },
     #[error("this master, {name:?}, is not among the initial masters")]
     NotInitial { name: String },
-    #[error("the initial masters {first:?} and {second:?} have the same number: rename one of them")]
+    #[error(
+        "the names of the initial masters {first:?} and {second:?} hash to the same ID: rename one of them"
+    )]
     SameId { first: String, second: String },
 }
 

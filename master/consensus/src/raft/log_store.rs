@@ -112,7 +112,7 @@ impl LogStore {
     }
 
     fn send(&self, request: Request) -> io::Result<()> {
-        self.requests.send(request).map_err(|_| io::Error::other("the log's writer has ended"))
+        self.requests.send(request).map_err(|_| io::Error::other("the log writer has stopped"))
     }
 }
 
@@ -143,7 +143,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (saved, answer) = oneshot::channel();
         self.send(Request::Vote { vote: *vote, saved })?;
-        answer.await.map_err(|_| io::Error::other("the log's writer has ended"))?
+        answer.await.map_err(|_| io::Error::other("the log writer has stopped"))?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -259,7 +259,7 @@ fn load(found: Found) -> io::Result<Entry> {
             let stored: StoredEntry =
                 rmp_serde::from_slice(record.payload).map_err(|error| damaged(&error.to_string()))?;
             if (stored.term, stored.index) != (position.term, position.index) {
-                return Err(damaged("another entry lies there"));
+                return Err(damaged("a different entry is stored there"));
             }
             stored.restore().map_err(|error| damaged(&error.to_string()))
         }

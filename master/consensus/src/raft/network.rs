@@ -137,7 +137,7 @@ impl Connection {
         let began = Instant::now();
         let answer = match tokio::time::timeout(deadline, call).await {
             Ok(answer) => answer,
-            Err(_) => Err(Status::deadline_exceeded("no answer in time")),
+            Err(_) => Err(Status::deadline_exceeded("timed out waiting for a response")),
         };
         let peer = self.peer()?;
         peer.observe(answer.as_ref().map(|_| ()));
@@ -218,7 +218,9 @@ impl AnswerStream {
             match tokio::time::timeout(APPEND_TIMEOUT, self.answers.message()).await {
                 Ok(message) => break message,
                 // The newest request may be much younger than this wait, so wait once more.
-                Err(_) if overdue => break Err(Status::deadline_exceeded("requests are not answered")),
+                Err(_) if overdue => {
+                    break Err(Status::deadline_exceeded("the peer does not respond to requests"));
+                }
                 Err(_) => overdue = self.sent.load(Ordering::Relaxed) > self.received,
             }
         };
@@ -315,7 +317,9 @@ pub async fn send_snapshot(
     let send = async {
         send_file(chunks, begin, file).await?;
         tokio::time::sleep(INSTALL_TIMEOUT).await;
-        Err::<std::convert::Infallible, _>(Status::deadline_exceeded("the snapshot is not installed in time"))
+        Err::<std::convert::Infallible, _>(Status::deadline_exceeded(
+            "timed out waiting for the snapshot to be installed",
+        ))
     };
     let answer = tokio::select! {
         answer = client.install_snapshot(Request::new(ReceiverStream::new(outgoing))) => answer,
@@ -341,7 +345,7 @@ async fn send_file(
             Ok(Ok(())) => {}
             // The call has ended, and its result contains the reason.
             Ok(Err(_)) => return std::future::pending().await,
-            Err(_) => return Err(Status::deadline_exceeded("the peer takes no more of the snapshot")),
+            Err(_) => return Err(Status::deadline_exceeded("the peer stopped accepting the snapshot")),
         }
         let mut chunk = vec![0; CHUNK_BYTES];
         let read = file.read(&mut chunk).await.map_err(|error| Status::internal(error.to_string()))?;

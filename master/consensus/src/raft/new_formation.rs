@@ -46,7 +46,7 @@ pub enum ReplaceError {
     #[error("the data cannot be read or written")]
     Io(#[from] io::Error),
     #[error(
-        "cannot rename {} to {}; if a disk is mounted there, use a folder beside it and copy the result back",
+        "cannot rename {} to {}; if it is a mount point, use a directory next to it and copy the result back",
         from.display(), to.display()
     )]
     Rename { from: PathBuf, to: PathBuf, source: io::Error },
@@ -130,12 +130,15 @@ impl LoneMaster<'_> {
 /// Instructions for adding the other masters again.
 pub fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
     if !others.is_empty() {
-        writeln!(f, "next, for each other master: start it with an empty data folder and without")?;
         writeln!(
             f,
-            "--initial-masters or --new, then add it. In a cluster with a cluster key start it with the"
+            "next, start each other master with an empty data directory and without --initial-masters"
         )?;
-        writeln!(f, "line that skein cluster join-token master prints; it adds itself. Without a key:")?;
+        writeln!(f, "or --new, then add it. If the cluster has a cluster key, use the command that")?;
+        writeln!(
+            f,
+            "skein cluster join-token master prints; the master joins automatically. Without a key:"
+        )?;
     }
     for MemberNode { name, api_address, cluster_address } in others {
         let api = if api_address.is_empty() { "HOST:PORT" } else { api_address };

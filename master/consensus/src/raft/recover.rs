@@ -28,13 +28,13 @@ use super::{
 /// Why the recovery failed. The data directory is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    #[error("{} has no data of a cluster: there is nothing to recover", folder.display())]
+    #[error("{} contains no cluster data: there is nothing to recover", folder.display())]
     NoData { folder: PathBuf },
-    #[error("a master still runs on {}: stop it first", folder.display())]
+    #[error("a master is still running on {}: stop it first", folder.display())]
     Running { folder: PathBuf },
-    #[error("{name} had been removed from its cluster: recover another master")]
+    #[error("{name} was removed from its cluster: recover another master")]
     Removed { name: String },
-    #[error("entries {from} to {to} of the log are missing")]
+    #[error("log entries {from} to {to} are missing")]
     Missing { from: u64, to: u64 },
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -78,7 +78,7 @@ impl fmt::Display for Recovered {
         let Self { me: MemberNode { name, .. }, last, term, .. } = self;
         writeln!(f, "{name} is now the only master of its cluster.")?;
         writeln!(f, "It has everything up to revision {last} of term {term}.")?;
-        writeln!(f, "Its old data is in {}; delete it when the cluster works.\n", self.kept.display())?;
+        writeln!(f, "Its old data is in {}; delete it once the cluster is healthy.\n", self.kept.display())?;
         writeln!(f, "next: start {name} as before")?;
         add_others(f, &self.others)
     }

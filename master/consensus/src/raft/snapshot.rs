@@ -42,7 +42,7 @@ pub struct SnapshotFile {
 pub enum SnapshotError {
     #[error("cannot access the snapshot {}", file.display())]
     Io { file: PathBuf, source: io::Error },
-    #[error("the snapshot {} is damaged: {what}", file.display())]
+    #[error("the snapshot {} is corrupt: {what}", file.display())]
     Corrupt { file: PathBuf, what: String },
     #[error("cannot use the snapshot {}; install the version that the other masters run", file.display())]
     Newer { file: PathBuf, source: TooNew },
@@ -226,7 +226,7 @@ pub fn read(path: &Path) -> Result<(SnapshotMeta, ClusterState), SnapshotError> 
     // The value must be followed by the end of the data, otherwise the file is damaged.
     match blocks.read(&mut [0; 1]) {
         Ok(0) => Ok((meta, state)),
-        Ok(_) => Err(corrupt("something follows the state".to_owned())),
+        Ok(_) => Err(corrupt("there is unexpected data after the state".to_owned())),
         Err(error) => Err(corrupt(error.to_string())),
     }
 }
@@ -237,7 +237,7 @@ fn read_header(input: &mut impl Read) -> io::Result<CoverageOfLevel> {
     input.read_exact(&mut start)?;
     let length = read_u32(&start[8..]);
     if start[..8] != MAGIC || length > MAX_HEADER {
-        return Err(invalid("it is not a snapshot of Skein's".to_owned()));
+        return Err(invalid("it is not a Skein snapshot".to_owned()));
     }
     let mut header = vec![0; length as usize];
     input.read_exact(&mut header)?;
@@ -267,7 +267,7 @@ impl<R: Read> BlockReader<R> {
         self.input.read_exact(&mut header)?;
         let (length, crc) = (read_u32(&header) as usize, read_u32(&header[4..]));
         if length > BLOCK {
-            return invalid("a block is larger than any that is written");
+            return invalid("a block exceeds the maximum size");
         }
         self.ended = length == 0;
         self.block.resize(if self.ended { 8 } else { length }, 0);

@@ -128,8 +128,8 @@ impl StateMachine {
                 let command = proposal.decode().map_err(|error| {
                     // If this entry were skipped, the state of this master would differ from that of the others.
                     let reason = format!(
-                        "entry {index} of the log is no command that this build knows ({error}); run the version \
-                         the other masters run"
+                        "log entry {index} is not a command that this build supports ({error}); run the \
+                         version the other masters run"
                     );
                     self.fatal.call(&reason);
                     io::Error::new(io::ErrorKind::InvalidData, reason)
@@ -314,7 +314,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 Ok(snapshot) => break snapshot,
                 // The log still contains everything in the snapshot, so waiting is safe.
                 Err(SnapshotError::Io { file, source }) if source.kind() == io::ErrorKind::StorageFull => {
-                    tracing::error!(file = %file.display(), "no space left for a snapshot; waiting for some");
+                    tracing::error!(file = %file.display(), "not enough disk space for a snapshot; waiting");
                     tokio::time::sleep(SPACE_PATIENCE).await;
                 }
                 Err(error) => {

@@ -27,7 +27,7 @@ impl MasterVersion {
 
 /// The cluster has a level that this build does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster uses functions of a newer version (level {}, and this build has {})", .0, Level::NEWEST)]
+#[error("the cluster uses features of a newer version (level {}, and this build has {})", .0, Level::NEWEST)]
 pub struct TooNew(pub Level);
 
 impl fmt::Display for MasterVersion {

@@ -71,8 +71,8 @@ impl Admission {
             self.open();
         } else if !self.is_open() && !self.0.claimed.swap(true, Ordering::AcqRel) {
             tracing::warn!(
-                "this master has no data, but a cluster counts on its vote: it takes no part until the leader has sent \
-                 it the data, for which a majority of the other masters must run"
+                "this master is a voter but has no data: it does not participate until the leader has sent \
+                 it the data, which requires a majority of the other masters to be running"
             );
         }
         self.is_open()

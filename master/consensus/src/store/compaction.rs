@@ -73,7 +73,7 @@ impl Compaction {
         let first_kept = self.log.newest_within(self.timing.keep_bytes);
         let upto = first_kept.checked_sub(1).zip(snapshot).map(|(before, snapshot)| before.min(snapshot));
         if let Some(upto) = upto.filter(|upto| purged.is_none_or(|purged| purged < *upto)) {
-            tracing::debug!(upto, "the log is shortened by its size");
+            tracing::debug!(upto, "compacting the log because of its size");
             self.raft.trigger().purge_log(upto).await.ok()?;
         }
         Some(())

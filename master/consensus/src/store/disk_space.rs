@@ -95,7 +95,7 @@ impl DiskSpace {
             // A few system calls; the reserve is allocated without writing it.
             if let Err(error) = self.check() {
                 let error = &error as &dyn std::error::Error;
-                tracing::debug!(folder = %self.folder.display(), error, "the free space is not known");
+                tracing::debug!(folder = %self.folder.display(), error, "the free space is unknown");
             }
         }
     }
@@ -119,10 +119,10 @@ impl DiskSpace {
             (_, Space::Full) => tracing::error!(
                 %folder,
                 free_bytes = free,
-                "the disk is full: new work is refused until there is room; deletions go on"
+                "the disk is full: new work is rejected until space is freed; deletions are still accepted"
             ),
             (Space::Full, _) => {
-                tracing::info!(%folder, free_bytes = free, "there is room again: new work is accepted");
+                tracing::info!(%folder, free_bytes = free, "space was freed: new work is accepted");
             }
             _ => {}
         }

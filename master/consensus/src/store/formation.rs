@@ -66,11 +66,15 @@ fn explain(outlook: &Outlook) {
     match outlook {
         Outlook::Waiting(masters) => {
             let masters = masters.join(", ");
-            tracing::warn!(masters, "a new cluster is formed when all initial masters answer; waiting");
+            tracing::warn!(
+                masters,
+                "waiting for all initial masters to respond before bootstrapping a new cluster"
+            );
         }
         Outlook::Exists(master) => tracing::warn!(
             master,
-            "this master has no data, but another initial master has: no new cluster is formed; waiting for its leader"
+            "this master has no data, but another initial master does; waiting for the leader instead of \
+             bootstrapping a new cluster"
         ),
         Outlook::New | Outlook::Ready => {}
     }
@@ -96,11 +100,11 @@ impl Formation {
             () = ready => {}
         }
         match self.raft.initialize(members).await {
-            Ok(()) => tracing::info!(masters = self.masters.len(), "formed a new cluster"),
+            Ok(()) => tracing::info!(masters = self.masters.len(), "bootstrapped a new cluster"),
             // Another initial master was faster, or this is not the first start.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => {
-                tracing::error!(error = &error as &dyn std::error::Error, "the cluster could not be formed");
+                tracing::error!(error = &error as &dyn std::error::Error, "cannot bootstrap the cluster");
             }
         }
     }

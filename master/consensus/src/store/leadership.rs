@@ -118,7 +118,7 @@ impl Observer {
             }
         }
         if !stop.is_cancelled() {
-            self.fatal.call("consensus has ended by itself");
+            self.fatal.call("consensus stopped unexpectedly");
         }
         self.leadership.send_modify(|seen| *seen = Leadership { term: seen.term, ..Leadership::default() });
     }

@@ -45,7 +45,7 @@ pub enum MembershipError {
     /// The change conflicts with the current membership.
     #[error("{0}")]
     Refused(String),
-    #[error("it is unknown whether the members were changed: {0}; look at the status and ask again")]
+    #[error("it is unknown whether the membership was changed: {0}; check the cluster status and retry")]
     Unknown(String),
 }
 
@@ -233,9 +233,9 @@ impl Inner {
             tokio::join!(self.peers.standing_at(id, known), self.peers.standing_at(id, master));
         let name = &master.name;
         let refusal = if there.is_some() {
-            format!("{name} is a member with other addresses: remove it first")
+            format!("{name} is already a member with different addresses: remove it first")
         } else if here.is_none() {
-            format!("{name} does not answer at {}: start it there first", master.cluster_address)
+            format!("{name} is unreachable at {}: start it there first", master.cluster_address)
         } else {
             return Ok(());
         };
@@ -266,8 +266,8 @@ impl Inner {
             Ok(metrics) if metrics.replication.is_some() => Ok(()),
             Ok(_) => Err(MembershipError::NoLeader),
             Err(_) => Err(MembershipError::Refused(format!(
-                "{name} did not catch up within {} s and stays a learner, which votes as soon as it has: check that it \
-                 runs, without initial masters, and check its cluster address",
+                "{name} did not catch up within {} s and stays a learner until it does: check that it is \
+                 running, without initial masters, and check its cluster address",
                 CATCH_UP.as_secs()
             ))),
         }
@@ -317,8 +317,8 @@ impl Inner {
                 let silent: Vec<_> =
                     silent.filter_map(|id| Some(members.get_node(id)?.name.as_str())).collect();
                 Err(MembershipError::Refused(format!(
-                    "without {removed} the cluster would have {} voters, and {} does not answer: it would have no \
-                     quorum, and nothing could be changed any more; start {} again or remove it first",
+                    "without {removed} the cluster would have {} voters, and {} is unreachable: the cluster \
+                     would lose its quorum and could not accept any changes; restart {} or remove it first",
                     rest.len(),
                     silent.join(", "),
                     silent.first().copied().unwrap_or_default()
@@ -341,7 +341,7 @@ impl Inner {
                 .find(|id| metrics.membership_config.get_node(id).is_some_and(|node| node.name == name)),
             None => voters.iter().copied().filter(|id| *id != me).max_by_key(matched),
         };
-        let Some(target) = target else { return refused("there is no such voter to lead") };
+        let Some(target) = target else { return refused("there is no such voter to transfer leadership to") };
         if target == me {
             return Ok(());
         }
@@ -390,7 +390,7 @@ impl Inner {
                 self.check(&fatal);
                 Err(MembershipError::Unknown(fatal.to_string()))
             }
-            Err(_) => Err(MembershipError::Unknown("the quorum took too long".to_owned())),
+            Err(_) => Err(MembershipError::Unknown("timed out waiting for a quorum".to_owned())),
         }
     }
 }
@@ -399,9 +399,9 @@ impl Inner {
 fn check_new(members: &StoredMembership, id: u64, master: &MemberNode) -> Result<(), MembershipError> {
     for (known_id, known) in members.nodes() {
         let refusal = if *known_id == id && known.name != master.name {
-            format!("{} and {} have the same number: choose another name", master.name, known.name)
+            format!("the names {} and {} hash to the same ID: choose another name", master.name, known.name)
         } else if known.name != master.name && known.cluster_address == master.cluster_address {
-            format!("{} has the cluster address {}", known.name, known.cluster_address)
+            format!("{} already has the cluster address {}", known.name, known.cluster_address)
         } else {
             continue;
         };

@@ -51,9 +51,9 @@ pub enum ProposeError {
     #[error(transparent)]
     Invalid(#[from] Rejection),
     /// A master would not know the command.
-    #[error("this needs all masters at {version} or newer; {obstacle}")]
+    #[error("this requires all masters to run {version} or newer; {obstacle}")]
     NeedsUpgrade { version: &'static str, obstacle: Obstacle },
-    #[error("the command has {bytes} bytes, more than {MAX_COMMAND_BYTES}")]
+    #[error("the command has {bytes} bytes, which exceeds the limit of {MAX_COMMAND_BYTES}")]
     TooLarge { bytes: usize },
     #[error("the command cannot be encoded")]
     Encoding(#[from] rmp_serde::encode::Error),
@@ -164,7 +164,7 @@ impl Inner {
             return Ok(());
         }
         let message = format!(
-            "the disk of the leader {} is full. Until there is room, things can only be deleted",
+            "the disk of the leader {} is full. Only deletions are accepted until space is freed",
             self.identity.name()
         );
         Err(Rejection::FailedPrecondition { message, precondition: Precondition::LimitReached })
@@ -179,7 +179,7 @@ impl Inner {
                 return Attempt::Unknown { reason: "the leader lost its quorum".to_owned() };
             }
             () = tokio::time::sleep(OUTCOME_PATIENCE) => {
-                return Attempt::Unknown { reason: "the quorum took too long".to_owned() };
+                return Attempt::Unknown { reason: "timed out waiting for a quorum".to_owned() };
             }
         };
         match written {
@@ -210,7 +210,7 @@ impl Inner {
         let answer = tokio::select! {
             answer = client.propose(request) => answer,
             () = self.lost(leader) => {
-                return Attempt::Unknown { reason: "the leader was lost while it had the command".to_owned() };
+                return Attempt::Unknown { reason: "the leader was lost during the request".to_owned() };
             }
         };
         let answer = match answer {
@@ -226,7 +226,7 @@ impl Inner {
                 leader: Some(other.leader).filter(|other| *other != 0 && *other != leader),
             },
             Some(Answer::Unknown(unknown)) => Attempt::Unknown { reason: unknown.reason },
-            None => Attempt::Unknown { reason: "the leader's answer is empty".to_owned() },
+            None => Attempt::Unknown { reason: "the leader's response is empty".to_owned() },
         }
     }
 
@@ -234,7 +234,9 @@ impl Inner {
         let outcome = match codec::decode::<Result<Outcome, Rejection>>(Kind::Outcome, &committed.outcome) {
             Ok(outcome) => outcome,
             Err(error) => {
-                return Attempt::Unknown { reason: format!("the leader's answer is unreadable: {error}") };
+                return Attempt::Unknown {
+                    reason: format!("the leader's response cannot be decoded: {error}"),
+                };
             }
         };
         let revision = Revision(committed.revision);

@@ -70,19 +70,19 @@ impl RaftServer {
             (text(FORMATION_KEY).and_then(Formation::parse), number(MEMBER_KEY), number(TARGET_KEY))
         else {
             return Err(Status::invalid_argument(
-                "the call does not say which master of which cluster makes it",
+                "the request does not identify the calling master and its cluster",
             ));
         };
         if target != identity.id() {
             return Err(Status::failed_precondition(format!(
-                "this is master {}, not the one that was meant: check the cluster addresses",
+                "this is master {}, not the intended recipient: check the cluster addresses",
                 identity.name()
             )));
         }
         match identity.admit(formation) {
             Ok(true) => Ok(member),
             Ok(false) => Err(Status::failed_precondition(format!(
-                "master {} belongs to another cluster than the caller: check the cluster addresses",
+                "master {} and the caller belong to different clusters: check the cluster addresses",
                 identity.name()
             ))),
             Err(error) => Err(Status::internal(format!("the identity could not be saved: {error}"))),
@@ -155,7 +155,7 @@ fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, Status> {
 /// The error of a master that has no data and must receive some before it takes part.
 fn empty() -> Status {
     let mut status = Status::failed_precondition(
-        "this master has no data; it takes part when the other masters have made it a learner",
+        "this master has no data; it participates once the other masters have made it a learner",
     );
     status.metadata_mut().insert(EMPTY_KEY, MetadataValue::from_static("1"));
     status
@@ -252,8 +252,10 @@ impl RaftService for RaftServer {
     ) -> Result<Response<v1::ProposeResponse>, Status> {
         use v1::propose_response as answer;
         self.admit(request.metadata())?;
-        let proposal = Proposal::from_peer(request.into_inner().command, self.store.now())
-            .map_err(|error| Status::failed_precondition(format!("no command this build knows: {error}")))?;
+        let proposal =
+            Proposal::from_peer(request.into_inner().command, self.store.now()).map_err(|error| {
+                Status::failed_precondition(format!("not a command that this build supports: {error}"))
+            })?;
         let result = match self.store.0.propose_forwarded(proposal).await {
             Attempt::Committed(Committed { revision, outcome }) => {
                 let outcome = encode(Kind::Outcome, &outcome)?;
@@ -322,7 +324,7 @@ impl Requests {
             Err(status) => {
                 // `Admission` logs this reason once.
                 if !status.metadata().contains_key(EMPTY_KEY) {
-                    tracing::warn!(reason = status.message(), "entries from a peer refused");
+                    tracing::warn!(reason = status.message(), "rejected entries from a peer");
                 }
                 *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
                 None
@@ -350,9 +352,10 @@ impl Requests {
             return Ok(());
         }
         let reason = format!(
-            "this master has acknowledged the log up to {} but has it only up to {}: its data folder was replaced by an \
-             old copy. Delete everything in it except cluster.key, and start this master again without `new`: the other \
-             masters have the data, and give it its vote back when it has caught up",
+            "this master has acknowledged the log up to {} but has it only up to {}: its data directory was \
+             replaced by an old copy. Delete everything in it except cluster.key, and restart this master \
+             without `new`: the other masters have the data, and promote it to a voter once it has caught \
+             up",
             append.acknowledged - 1,
             known.saturating_sub(1)
         );

@@ -89,7 +89,7 @@ fn judge(leader: &str, revision: Revision, answers: &[Answer]) -> Comparison {
 /// Why the state of a master was not replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceStateError {
-    #[error("it is not a member any more")]
+    #[error("it is no longer a member")]
     NoMember,
     #[error("this master did not write a snapshot in time")]
     NoSnapshot,
@@ -97,9 +97,9 @@ pub enum ReplaceStateError {
     Behind,
     #[error("the log could not be applied to the received state")]
     Log(#[from] io::Error),
-    #[error("it did not take the snapshot")]
+    #[error("it did not accept the snapshot")]
     NotTaken(#[from] Unreachable<TypeConfig>),
-    #[error("consensus has ended")]
+    #[error("consensus has stopped")]
     Ended,
 }
 
@@ -188,7 +188,7 @@ impl Inner {
             self.raft.with_state_machine(move |machine| Box::pin(machine.replace(covered, state, log)));
         replaced.await.map_err(|_| ReplaceStateError::Ended)??;
         tracing::warn!(
-            "the state of this master differed from that of the other masters, and was replaced by theirs"
+            "this master's state diverged from the other masters and was replaced with their state"
         );
         // The snapshot on the disk still has the former state.
         let applied = *self.published.applied.borrow();

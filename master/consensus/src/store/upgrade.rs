@@ -31,10 +31,10 @@ pub struct MemberVersion {
 pub enum Obstacle {
     #[error("{master} runs {version}: upgrade it")]
     Earlier { master: String, version: MasterVersion },
-    #[error("{master} does not answer: start it, or remove it with skein cluster remove-master {master}")]
+    #[error("{master} is unreachable: start it, or remove it with skein cluster remove-master {master}")]
     Silent { master: String },
     #[error(
-        "the masters have not run it for {} yet, and can still go back to the version before",
+        "the masters have run it for less than {} and can still be downgraded to the previous version",
         humantime::format_duration(*.delay)
     )]
     Recent { delay: Duration },
@@ -143,11 +143,12 @@ mod tests {
             ([newest(), earlier(), None], "m2 runs an earlier version: upgrade it"),
             (
                 [newest(), newest(), None],
-                "m3 does not answer: start it, or remove it with skein cluster remove-master m3",
+                "m3 is unreachable: start it, or remove it with skein cluster remove-master m3",
             ),
             (
                 [newest(), newest(), newest()],
-                "the masters have not run it for 10m yet, and can still go back to the version before",
+                "the masters have run it for less than 10m and can still be downgraded to the \
+             previous version",
             ),
         ];
         for (versions, expected) in cases {

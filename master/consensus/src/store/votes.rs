@@ -25,7 +25,10 @@ impl Store {
                 if self.0.leadership.borrow().is_self
                     && let Err(error) = self.0.adjust_votes().await
                 {
-                    tracing::debug!(error = &error as &dyn std::error::Error, "the votes were not changed");
+                    tracing::debug!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot change the set of voters"
+                    );
                 }
             }
         };
@@ -50,10 +53,13 @@ impl Inner {
                 let rest = voters.iter().copied().filter(|voter| voter != id).collect();
                 self.check_quorum(master, &members, &rest).await?;
                 self.change_membership(ChangeMembers::RemoveVoters([*id].into()), true).await?;
-                tracing::warn!(master, "this master has lost its data; it votes again when it has caught up");
+                tracing::warn!(
+                    master,
+                    "this master has lost its data; it is a learner until it has caught up"
+                );
             } else if !voters.contains(id) && self.has_caught_up(*id, node, &metrics) {
                 self.change_membership(ChangeMembers::AddVoterIds([*id].into()), true).await?;
-                tracing::info!(master, "this master has caught up and votes");
+                tracing::info!(master, "this master has caught up and is now a voter");
             }
         }
         Ok(())

@@ -9,8 +9,8 @@ use super::BucketFolder;
 use crate::http_client::{Answer, HttpError};
 
 const OTHER_REGION: &str = "the bucket is in another region: set backup-region";
-const CLOCK: &str = "its clock and the one of this master differ: correct the wrong one";
-const SERVER: &str = "look into the log of the S3 server";
+const CLOCK: &str = "the clocks of the server and this master differ: correct the one that is wrong";
+const SERVER: &str = "check the S3 server's log";
 const ENDPOINT: &str = "check backup-endpoint, and the network between this master and the server";
 /// Files that are named when another one is missing.
 const NAMED_FILES: usize = 3;
@@ -73,7 +73,7 @@ impl BucketError {
 
     /// The response to a list request is not a listing.
     pub(super) fn no_list(folder: &BucketFolder) -> Self {
-        let cause = "the server does not answer as an S3 server".to_owned();
+        let cause = "the response is not a valid S3 response".to_owned();
         Self { advice: "correct backup-endpoint".to_owned(), ..Self::new(folder, cause) }
     }
 
@@ -86,7 +86,7 @@ impl BucketError {
         let newest: Vec<String> = files.rev().take(NAMED_FILES).collect();
         let advice = match newest.as_slice() {
             [] => "it is empty".to_owned(),
-            newest => format!("it has {}", newest.join(", ")),
+            newest => format!("it contains {}", newest.join(", ")),
         };
         Self { advice, ..Self::new(folder, format!("there is no file {file:?}")) }
     }
@@ -102,9 +102,11 @@ fn advice(status: u16, code: &str, message: &str) -> &'static str {
     match code {
         "NoSuchBucket" => "create the bucket, or correct backup-dir",
         "InvalidAccessKeyId" | "NotSignedUp" => {
-            "the server does not know the access key: correct AWS_ACCESS_KEY_ID"
+            "the server does not recognize the access key: correct AWS_ACCESS_KEY_ID"
         }
-        "SignatureDoesNotMatch" => "the keys do not belong together: correct AWS_SECRET_ACCESS_KEY",
+        "SignatureDoesNotMatch" => {
+            "the secret key does not match the access key: correct AWS_SECRET_ACCESS_KEY"
+        }
         "ExpiredToken" => "use keys that do not expire",
         "RequestTimeTooSkewed" | "RequestExpired" => CLOCK,
         // A signed URL that is too old or too new is refused with a general code.

@@ -80,7 +80,7 @@ pub(super) fn check(
     // With the name in the path, and not in the host, because all servers understand that.
     let bucket = endpoint.parse().ok().and_then(|url| Bucket::new(url, UrlStyle::Path, name, region).ok());
     let bucket =
-        bucket.ok_or_else(|| vec![format!("backup-endpoint: {endpoint:?} is no URL of a server")])?;
+        bucket.ok_or_else(|| vec![format!("backup-endpoint: {endpoint:?} is not a valid server URL")])?;
     Ok(Checked { bucket, credentials, prefix })
 }
 
@@ -93,7 +93,7 @@ fn place(url: &str) -> Result<(String, String), String> {
         && !bucket.starts_with('.');
     let is_folder = folder.is_empty() || folder.split('/').all(|part| !["", ".", ".."].contains(&part));
     if !is_bucket || !is_folder {
-        return Err(format!("backup-dir: {url:?} is not s3://BUCKET/FOLDER"));
+        return Err(format!("backup-dir: {url:?} is not s3://BUCKET/PREFIX"));
     }
     let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
     Ok((bucket.to_owned(), prefix))
@@ -103,7 +103,7 @@ fn place(url: &str) -> Result<(String, String), String> {
 fn server(settings: &BucketSettings) -> Result<(String, String), String> {
     let region = settings.region.as_deref().unwrap_or(REGION);
     if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c)) {
-        return Err(format!("backup-region: {region:?} is no region, such as {REGION}"));
+        return Err(format!("backup-region: {region:?} is not a valid region, such as {REGION}"));
     }
     let endpoint = match settings.endpoint.as_deref() {
         Some(url) => format!("{}/", url.trim_end_matches('/')),
@@ -137,7 +137,8 @@ fn credentials(
                 )
             }
             None => format!(
-                "backup-dir: a bucket needs keys: set backup-credentials-file, or {KEY} and {SECRET} in the environment"
+                "backup-dir: a bucket requires credentials: set backup-credentials-file, or {KEY} and \
+                 {SECRET} in the environment"
             ),
         }),
     }
@@ -184,7 +185,7 @@ mod tests {
         for url in
             ["s3://", "s3://a", "s3:///b", "s3://shop//b", "s3://shop/../b", "s3://..a/b", "s3://sh:p/b"]
         {
-            assert_eq!(wrong(url, &fine), format!("backup-dir: {url:?} is not s3://BUCKET/FOLDER"));
+            assert_eq!(wrong(url, &fine), format!("backup-dir: {url:?} is not s3://BUCKET/PREFIX"));
         }
         let settings = BucketSettings {
             endpoint: Some("127.0.0.1:9000".to_owned()),
@@ -204,8 +205,8 @@ mod tests {
         let refused = check("s3://shop/b", &BucketSettings::default(), |_| None).err().unwrap();
         assert_eq!(
             refused,
-            ["backup-dir: a bucket needs keys: set backup-credentials-file, or AWS_ACCESS_KEY_ID and \
-              AWS_SECRET_ACCESS_KEY in the environment"]
+            ["backup-dir: a bucket requires credentials: set backup-credentials-file, or AWS_ACCESS_KEY_ID \
+              and AWS_SECRET_ACCESS_KEY in the environment"]
         );
         let only_id = |name: &str| with_keys(name).filter(|_| name == KEY);
         assert!(check("s3://shop/b", &BucketSettings::default(), only_id).is_err());

@@ -18,7 +18,7 @@ fn one_number_or_none() {
     let table = [
         (vector(&["42.5"]), Ok(42_500)),
         (r#"{"status":"success","data":{"resultType":"scalar","result":[1,"7"]}}"#.to_owned(), Ok(7_000)),
-        (vector(&[]), Err("finds nothing")),
+        (vector(&[]), Err("returns no data")),
         (vector(&["1", "2"]), Err("2 series")),
         (vector(&["NaN"]), Err("NaN")),
         (vector(&["+Inf"]), Err("inf")),
@@ -27,9 +27,9 @@ fn one_number_or_none() {
         (r#"{"status":"success","data":{"resultType":"matrix","result":[]}}"#.to_owned(), Err("matrix")),
         (r#"{"status":"error","error":"parse error"}"#.to_owned(), Err("parse error")),
         (r#"{"status":"success","data":{"resultType":"vector","result":[{}]}}"#.to_owned(), Err("no value")),
-        ("<html>".to_owned(), Err("no JSON")),
-        ("[]".to_owned(), Err("not one of Prometheus")),
-        (String::new(), Err("no JSON")),
+        ("<html>".to_owned(), Err("invalid JSON")),
+        ("[]".to_owned(), Err("not a Prometheus query result")),
+        (String::new(), Err("invalid JSON")),
     ];
     for (body, expected) in table {
         check(prometheus(body.as_bytes()), expected, &body);
@@ -43,8 +43,8 @@ fn one_number_or_none() {
         (r#"{"queue":[1]}"#, "/queue", Err("not a number")),
         (r#"{"queue":-3}"#, "/queue", Err("-3")),
         (r#"{"queue":1e300}"#, "/queue", Err("not a number from 0")),
-        ("{}", "/queue", Err("nothing is at /queue")),
-        ("what", "", Err("no JSON")),
+        ("{}", "/queue", Err("there is no value at /queue")),
+        ("what", "", Err("invalid JSON")),
     ] {
         check(json(body.as_bytes(), pointer), expected, body);
     }

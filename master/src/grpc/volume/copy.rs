@@ -58,7 +58,8 @@ fn order(state: &ClusterState, request: v1::CopyVolumeRequest) -> Result<CopyOrd
     required(&[("node", &node), ("name", &name), ("new_name", &new_name)])?;
     if !is_volume_name(&new_name) {
         let mut found = Violations::default();
-        let why = "a volume has at least 2 letters, digits, _ . or -, and begins with a letter or digit";
+        let why = "a volume name must have at least 2 characters (letters, digits, _ . or -) and begin with \
+                   a letter or digit";
         found.add("new_name", format!("{new_name:?} is not allowed: {why}"));
         found.into_result(())?;
     }

@@ -116,19 +116,19 @@ async fn what_it_lists_is_read() {
 #[tokio::test]
 async fn what_goes_wrong_is_said() {
     for (script, said) in [
-        ("exit 3", "provider ended with exit status: 3"),
+        ("exit 3", "provider failed with exit status: 3"),
         ("echo first >&2; echo 'no quota' >&2; exit 1", "no quota"),
         ("kill -9 $$", "signal: 9"),
         ("", "is invalid"),
         ("echo nonsense", "is invalid"),
         ("echo '{}'", "nodes"),
         (r#"echo '{"nodes": [{"name": "x"}]}'"#, "id"),
-        (r#"echo '{"nodes": [{"id": "a b"}]}'"#, "without blanks"),
+        (r#"echo '{"nodes": [{"id": "a b"}]}'"#, "without whitespace"),
         (r#"echo '{"nodes": [{"id": "a"}, {"id": "a"}]}'"#, "twice"),
         (r#"echo '{"nodes": [{"id": "a", "state": "happy"}]}'"#, "happy"),
         (r#"printf '\377\376{'"#, "is invalid"),
-        ("sleep 60", "did not end within 2s"),
-        ("sleep 60 & wait", "did not end within 2s"),
+        ("sleep 60", "did not exit within 2s"),
+        ("sleep 60 & wait", "did not exit within 2s"),
         ("yes", "more than 1048576 bytes"),
     ] {
         let (_folder, exec) = exec(script);

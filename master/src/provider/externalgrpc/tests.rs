@@ -393,7 +393,7 @@ async fn what_goes_wrong_is_said() {
     assert_eq!(failures, [("big-0".to_owned(), said.clone()), ("big-1".to_owned(), said)].into());
     server.with(|cloud| cloud.fails = None);
     for (instances, said) in [
-        (vec![wire::Instance::default()], "without blanks"),
+        (vec![wire::Instance::default()], "without whitespace"),
         (vec![instance("a", InstanceState::InstanceRunning); 2], "twice"),
     ] {
         server.with(|cloud| cloud.instances = instances);

@@ -221,7 +221,7 @@ impl Index {
         let place = self.slot(index).map(|slot| self.places[slot]);
         let segment = place.and_then(|place| Some((place, self.segments.get(&place.segment)?)));
         let Some((place, segment)) = segment else {
-            return Err(io::Error::other(format!("entry {index} of the log is in no segment")));
+            return Err(io::Error::other(format!("log entry {index} is not in any segment")));
         };
         Ok(Found::InFile {
             segment: segment.clone(),

@@ -29,9 +29,9 @@ pub enum OpenLogError {
     #[error("{} is in use by another process", folder.display())]
     InUse { folder: PathBuf },
     #[error(
-        "the Raft log is damaged: {} at offset {offset}: {what}. This master refuses to start, because it may have \
-         lost what it acknowledged. Keep a copy of the folder, delete everything in it except cluster.key, and start \
-         this master again without `new`: the other masters have the data",
+        "the Raft log is corrupt: {} at offset {offset}: {what}. This master refuses to start, because it \
+         may have lost acknowledged writes. Keep a copy of the data directory, delete everything in it \
+         except cluster.key, and restart this master without `new`: the other masters have the data",
         file.display()
     )]
     Corrupt { file: PathBuf, offset: u64, what: String },
@@ -126,7 +126,7 @@ impl SegmentFile {
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(corrupt("the segment is missing between others".to_owned()));
+                return Err(corrupt("the segment is missing from the sequence".to_owned()));
             }
             Err(source) => return Err(OpenLogError::Io { folder: folder.to_owned(), source }),
         };
@@ -134,10 +134,10 @@ impl SegmentFile {
             std::fs::read(&path).map_err(|source| OpenLogError::Io { folder: folder.to_owned(), source })?;
         let header = Checkpoint::decode(&bytes).map_err(&corrupt)?;
         if header.segment != number {
-            return Err(corrupt(format!("its header says that it is segment {}", header.segment)));
+            return Err(corrupt(format!("its header identifies it as segment {}", header.segment)));
         }
         if header.capacity != bytes.len() as u64 {
-            let what = format!("it has {} bytes where {} were laid out", bytes.len(), header.capacity);
+            let what = format!("it has {} bytes, but {} were allocated", bytes.len(), header.capacity);
             return Err(OpenLogError::Corrupt { file: path, offset: bytes.len() as u64, what });
         }
         Ok(Self { path, file: Arc::new(file), bytes, header })
@@ -212,7 +212,7 @@ impl Replay {
         if expected == segment.header {
             Ok(())
         } else {
-            Err(segment.corrupt(0, "it does not continue the segment before, the end of which is lost"))
+            Err(segment.corrupt(0, "it does not continue the previous segment, whose end is lost"))
         }
     }
 
@@ -341,7 +341,7 @@ fn seal(segment: &SegmentFile, end: &End, last: Option<Position>) -> io::Result<
             file = %segment.path.display(),
             offset = end.offset,
             bytes = torn + 1,
-            "cut off the end of the Raft log: it was being written when the machine stopped, and nobody was told"
+            "truncated a torn write at the end of the Raft log; it was never acknowledged"
         );
         segment.file.write_all_at(&vec![0; torn + 1], end.offset)?;
         segment.file.sync_data()?;

@@ -97,15 +97,15 @@ impl Checkpoint {
     /// Decodes a header sector. The error describes why it is invalid.
     pub fn decode(sector: &[u8]) -> Result<Self, String> {
         if sector.len() < 20 || sector[..8] != MAGIC {
-            return Err("it is not a segment of Skein's log".to_owned());
+            return Err("it is not a Skein log segment".to_owned());
         }
         let version = read_u32(sector, 8);
         if version != VERSION {
-            return Err(format!("its format version {version} is unknown to this build"));
+            return Err(format!("this build does not support its format version {version}"));
         }
         let length = read_u32(sector, 12) as usize;
         let Some(body) = sector.get(20..20 + length) else {
-            return Err("its header is damaged".to_owned());
+            return Err("its header is corrupt".to_owned());
         };
         let crc = crc32c::crc32c_append(crc32c::crc32c(&sector[..16]), body);
         if crc != read_u32(sector, 16) {

@@ -337,7 +337,7 @@ async fn short_and_missing_segments_are_refused() {
     for segment in [&segments[0], &segments[2], segments.last().unwrap()] {
         let bytes = fs::read(segment).unwrap();
         fs::write(segment, &bytes[..bytes.len() - 512]).unwrap();
-        assert!(log.refusal().contains("laid out"));
+        assert!(log.refusal().contains("were allocated"));
         fs::write(segment, bytes).unwrap();
     }
     for segment in [&segments[0], &segments[2]] {
@@ -379,7 +379,7 @@ async fn a_failed_write_is_fatal_and_acknowledges_nothing() {
     fs::remove_dir_all(folder.path()).unwrap();
     let result = log.blocking_append((0..100).map(|index| entry(1, index))).await;
     assert!(result.is_err());
-    assert!(reason.recv().unwrap().contains("nothing is acknowledged"));
+    assert!(reason.recv().unwrap().contains("no further writes are acknowledged"));
     assert!(log.save_vote(&vote(9)).await.is_err());
 }
 

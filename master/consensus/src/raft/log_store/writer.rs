@@ -362,7 +362,8 @@ impl Writer {
     /// Ends the process. In tests, where the process continues, it refuses all further requests.
     fn fail(&mut self, error: &io::Error, requests: &mpsc::Receiver<Request>) {
         self.fatal.call(&format!(
-            "writing the Raft log in {} failed: {error}; nothing is acknowledged any more, and a restart checks the log",
+            "writing the Raft log in {} failed: {error}; no further writes are acknowledged, and the log is \
+             checked on restart",
             self.folder.display()
         ));
         for waiter in self.waiting.drain(..) {

@@ -145,7 +145,7 @@ impl Connections {
 
 /// The address of a master is invalid.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{address:?} is not an address of master {name:?}: {reason}")]
+#[error("{address:?} is not a valid address for master {name:?}: {reason}")]
 pub struct InvalidAddress {
     pub name: String,
     pub address: String,
@@ -328,7 +328,7 @@ impl Peer {
         let mut client = self.client(Lane::Control);
         let asked = client.pre_vote(v1::PreVoteRequest { payload });
         let answer = tokio::time::timeout(STANDING_TIMEOUT, asked).await;
-        let answer = answer.map_err(|_| Status::deadline_exceeded("no answer in time"))??;
+        let answer = answer.map_err(|_| Status::deadline_exceeded("timed out waiting for a response"))??;
         codec::decode(Kind::Voted, &answer.get_ref().payload).map_err(|error| internal(&error))
     }
 

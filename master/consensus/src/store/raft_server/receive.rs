@@ -51,10 +51,10 @@ impl RaftServer {
                 return Err(empty());
             }
             let Ok(_permit) = self.receiving.try_acquire() else {
-                return Err(Status::resource_exhausted("snapshots are being received already"));
+                return Err(Status::resource_exhausted("snapshots are already being received"));
             };
             let Some(Part::Begin(begin)) = next_part(&mut parts).await? else {
-                return Err(Status::invalid_argument("a snapshot starts with begin"));
+                return Err(Status::invalid_argument("a snapshot must start with a begin message"));
             };
             let begin: SnapshotBegin = decode(Kind::SnapshotBegin, &begin)?;
             let vote = Vote::from(begin.vote);
@@ -70,7 +70,7 @@ impl RaftServer {
                 .map_err(|error| Status::internal(error.to_string()))?
                 .map_err(|error| Status::data_loss(error.to_string()))?;
             if read_meta != meta {
-                return Err(Status::data_loss("the snapshot covers something else than was said"));
+                return Err(Status::data_loss("the snapshot does not cover the announced log position"));
             }
             tracing::info!(
                 bytes = begin.length,
@@ -95,7 +95,9 @@ impl RaftServer {
         state: ClusterState,
     ) -> Result<Vote, Status> {
         if self.store.0.raft.metrics().borrow_watched().vote != vote {
-            return Err(Status::failed_precondition("the sender of the snapshot does not lead this master"));
+            return Err(Status::failed_precondition(
+                "the sender of the snapshot is not this master's leader",
+            ));
         }
         let replaced = self.store.0.take_state(meta, state).await;
         replaced.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -112,7 +114,9 @@ impl RaftServer {
         }
         let committed = self.store.0.raft.metrics().borrow_watched().local_committed;
         if committed.is_some_and(|committed| last > committed && last.index <= committed.index) {
-            return Err(Status::failed_precondition("the snapshot contradicts what is committed here"));
+            return Err(Status::failed_precondition(
+                "the snapshot conflicts with this master's committed entries",
+            ));
         }
         Ok(())
     }
@@ -121,7 +125,7 @@ impl RaftServer {
 async fn next_part(parts: &mut Streaming<v1::InstallSnapshotRequest>) -> Result<Option<Part>, Status> {
     let message = tokio::time::timeout(CHUNK_TIMEOUT, parts.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("the snapshot stopped coming"))??;
+        .map_err(|_| Status::deadline_exceeded("the snapshot transfer stalled"))??;
     match message {
         None => Ok(None),
         Some(message) => {
@@ -140,15 +144,15 @@ async fn write_parts(
     let mut left = length;
     while let Some(part) = next_part(parts).await? {
         let Part::Chunk(chunk) = part else {
-            return Err(Status::invalid_argument("a snapshot has one begin"));
+            return Err(Status::invalid_argument("a snapshot must have only one begin message"));
         };
         left = left
             .checked_sub(chunk.len() as u64)
-            .ok_or_else(|| Status::invalid_argument("the snapshot is longer than was said"))?;
+            .ok_or_else(|| Status::invalid_argument("the snapshot is longer than announced"))?;
         file.write_all(&chunk).await.map_err(failed)?;
     }
     if left > 0 {
-        return Err(Status::data_loss("the snapshot ended early"));
+        return Err(Status::data_loss("the snapshot is truncated"));
     }
     file.sync_all().await.map_err(failed)
 }
