@@ -89,7 +89,7 @@ fn request_id() -> String {
 }
 
 fn missing(what: &str) -> Failure {
-    Failure::Failed(format!("the master's answer has no {what}"))
+    Failure::Failed(format!("the master's response has no {what}"))
 }
 
 impl Api {

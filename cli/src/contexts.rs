@@ -162,7 +162,7 @@ impl Contexts {
         let existing = if known.is_empty() {
             "; none has been added yet".to_owned()
         } else {
-            format!("; the contexts are {}", known.join(", "))
+            format!("; available contexts are {}", known.join(", "))
         };
         let meant = suggest::question(name, known).map(|question| format!("\n{question}"));
         Failure::Usage(format!(

@@ -83,7 +83,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
     let detail = if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) };
     let progress = if is_updating {
         let serving = here.iter().filter(|instance| is_ready(instance)).count();
-        format!("{serving} serve, {ready} of {desired} updated")
+        format!("{serving} serving, {ready} of {desired} updated")
     } else {
         format!("{ready}/{desired} ready")
     };
@@ -103,7 +103,10 @@ fn waits_for_recovery(name: &str, service: &Service) -> Option<GoalStatus> {
         message: format!("{name}: {}", readiness.message),
         next: "skein recovery ls, then skein recovery finish".to_owned(),
     });
-    Some(GoalStatus { stuck, ..GoalStatus::new(format!("{name} waits for the end of the recovery"), false) })
+    Some(GoalStatus {
+        stuck,
+        ..GoalStatus::new(format!("{name} is waiting for the recovery to finish"), false)
+    })
 }
 
 /// Returns the names of the nodes that should run one of these instances, each once.
@@ -117,10 +120,11 @@ fn nodes_of(instances: &[&Instance]) -> Vec<String> {
 fn follow(down: &[String], closed: &[String]) -> String {
     let describe = |nodes: &[String], one: &str, several: &str| match nodes {
         [] => String::new(),
-        [node] => format!("; {node} {one} and will follow"),
-        nodes => format!("; {} {several} and will follow", nodes.join(", ")),
+        [node] => format!("; {node} {one} and will catch up later"),
+        nodes => format!("; {} {several} and will catch up later", nodes.join(", ")),
     };
-    describe(down, "is down", "are down") + &describe(closed, "accepts nothing new", "accept nothing new")
+    describe(down, "is down", "are down")
+        + &describe(closed, "accepts no new instances", "accept no new instances")
 }
 
 /// Whether the rollout of the latest spec has finished.
@@ -136,7 +140,7 @@ fn stuck(name: &str, generation: u64, service: &Service) -> Option<Unreached> {
     let (obstacle, message, next) = match rollout.phase() {
         RolloutPhase::AwaitingPromotion => (
             Obstacle::AwaitingPromotion,
-            format!("{name}: the canaries are ready, and the rollout waits for promotion"),
+            format!("{name}: the canaries are ready, and the rollout is waiting for promotion"),
             format!("skein service promote {name}, or skein service rollback {name}"),
         ),
         RolloutPhase::Paused => (
@@ -255,7 +259,8 @@ pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) 
             return GoalStatus::new(format!("{name} drained"), true);
         }
         // The instance waits for its data, which exists only on this node.
-        let text = format!("{name} drained, but down until it is active again: {}", waiting.join(", "));
+        let text =
+            format!("{name} drained, but these stay down until it is active again: {}", waiting.join(", "));
         return GoalStatus::new(text, false);
     }
     let shown = left.iter().take(5).copied().collect::<Vec<_>>().join(", ");
@@ -320,7 +325,7 @@ mod tests {
         }
         let old = [instance(1, Run, Ready, ""), instance(2, Run, Ready, "")];
         let status = of_running("web", 2, &service(2, 2), &old.iter().collect::<Vec<_>>());
-        assert_eq!(status.text, "web 2 serve, 1 of 2 updated");
+        assert_eq!(status.text, "web 2 serving, 1 of 2 updated");
         assert!(!status.reached);
     }
 
@@ -356,15 +361,15 @@ mod tests {
         let mut lost = instance(1, Desired::Run, Phase::Ready, "");
         (lost.lost, lost.node_name) = (true, "n3".to_owned());
         for (desired, instances, text, reached) in [
-            (3, vec![&ready, &ready, &lost], "web 2/3 ready; n3 is down and will follow", true),
-            (2, vec![&ready, &ready, &lost], "web 2/2 ready; n3 is down and will follow", true),
+            (3, vec![&ready, &ready, &lost], "web 2/3 ready; n3 is down and will catch up later", true),
+            (2, vec![&ready, &ready, &lost], "web 2/2 ready; n3 is down and will catch up later", true),
             (
                 4,
                 vec![&ready, &ready, &lost],
-                "web 2/4 ready (1 not created yet); n3 is down and will follow",
+                "web 2/4 ready (1 not created yet); n3 is down and will catch up later",
                 false,
             ),
-            (1, vec![&lost], "web 0/1 ready; n3 is down and will follow", false),
+            (1, vec![&lost], "web 0/1 ready; n3 is down and will catch up later", false),
         ] {
             let mut global = service(0, 2);
             global.spec.as_mut().unwrap().mode = Some(Mode::Global(Default::default()));
@@ -380,9 +385,14 @@ mod tests {
         let mut kept = instance(1, Desired::Run, Phase::Ready, "");
         "n3".clone_into(&mut kept.node_name);
         for (phase, generation, text, reached) in [
-            (RolloutPhase::Completed, 2, "web 1/2 ready; n3 accepts nothing new and will follow", true),
-            (RolloutPhase::Running, 2, "web 2 serve, 1 of 2 updated (rollout in progress)", false),
-            (RolloutPhase::Completed, 1, "web 2 serve, 1 of 2 updated", false),
+            (
+                RolloutPhase::Completed,
+                2,
+                "web 1/2 ready; n3 accepts no new instances and will catch up later",
+                true,
+            ),
+            (RolloutPhase::Running, 2, "web 2 serving, 1 of 2 updated (rollout in progress)", false),
+            (RolloutPhase::Completed, 1, "web 2 serving, 1 of 2 updated", false),
         ] {
             let mut global = service(0, 2);
             global.spec.as_mut().unwrap().mode = Some(Mode::Global(Default::default()));
@@ -410,10 +420,10 @@ mod tests {
             of_running("web", 2, &service, &instances.iter().collect::<Vec<_>>())
         };
         let status = look(RolloutPhase::Running, false, "", &[ready(3), ready(2)]);
-        assert_eq!(status.text, "web 2 serve, 1 of 2 updated (rollout in progress)");
+        assert_eq!(status.text, "web 2 serving, 1 of 2 updated (rollout in progress)");
         assert_eq!((status.reached, status.stuck), (false, None));
         let status = look(RolloutPhase::Paused, false, "web.1 failed", &[ready(3), ready(2)]);
-        assert_eq!(status.text, "web 2 serve, 1 of 2 updated (rollout paused: web.1 failed)");
+        assert_eq!(status.text, "web 2 serving, 1 of 2 updated (rollout paused: web.1 failed)");
         let stuck = status.stuck.unwrap();
         assert!(stuck.obstacle == Obstacle::RolloutPaused && stuck.next.contains("skein service resume web"));
         let status = look(RolloutPhase::AwaitingPromotion, false, "", &[ready(3), ready(2)]);
@@ -443,7 +453,10 @@ mod tests {
         assert!(of_drained("n1", &[&stopped], std::slice::from_ref(&volume)).reached);
         volume.is_awaited = true;
         let status = of_drained("n1", &[&stopped], &[volume]);
-        assert_eq!(status.text, "n1 drained, but down until it is active again: db.1 (volume pgdata)");
+        assert_eq!(
+            status.text,
+            "n1 drained, but these stay down until it is active again: db.1 (volume pgdata)"
+        );
         assert!(!status.reached);
     }
 }

@@ -25,9 +25,9 @@ const fn because(typed: &'static str, why: &'static str, next: &'static str) -> 
 const ONE_NETWORK: &str = "all services share one network and find each other by name";
 const NO_SINGLE: &str = "services are created from a Compose file";
 const WHOLE: &str = "change this in the Compose file";
-const REGISTRY: &str =
-    "nodes pull images with the login in the secret registry.HOST (skein secret set), or with their own";
-const MASTERS: &str = "masters are separate processes that run no services";
+const REGISTRY: &str = "nodes pull images with the credentials in the secret registry.HOST \
+    (skein secret set), or with their own";
+const MASTERS: &str = "masters are separate processes that do not run services";
 
 /// The first match is used.
 const SPELLINGS: &[Spelling] = &[
@@ -142,7 +142,8 @@ impl Ignored {
     pub fn tell(&self, terminal: &Terminal) {
         if self.with_registry_auth {
             terminal.note(
-                "--with-registry-auth has no effect: nodes use the login in secret registry.HOST, or their own docker login",
+                "--with-registry-auth has no effect: nodes use the credentials in secret registry.HOST, or \
+                 their own docker login",
             );
         }
         if self.resolve_image.as_deref().is_some_and(|when| when != "never") {

@@ -171,18 +171,18 @@ impl Refusal {
         let about = |words: &[&str]| words.iter().any(|word| self.message.contains(word));
         let is = |kind: &str| self.missing.as_ref().is_some_and(|missing| missing.kind == kind);
         match (self.code, self.reason.as_str()) {
-            (_, "STALE_ETAG") => Some("look at the present state, then repeat the command"),
+            (_, "STALE_ETAG") => Some("check the current state, then retry the command"),
             (_, "NO_LEADER") => Some("skein cluster status"),
             (Code::Unauthenticated, _) => {
-                Some("skein login skl_...@HOST:PORT; an admin gets this line from skein user login NAME")
+                Some("skein login skl_...@HOST:PORT; an admin gets this command from skein user login NAME")
             }
             (Code::PermissionDenied, _) => Some(
-                "skein whoami shows what you may do; an admin changes it with skein user add, or log in as another user \
-                 with skein login",
+                "skein whoami shows your permissions; ask an admin to change them with skein user add, or log \
+                 in as another user with skein login",
             ),
             (Code::FailedPrecondition, _) if about(&["is Unknown: stop its agent"]) => Some(
-                "skein node ls, which says why the node is not declared down; if it is really gone, repeat the command \
-                 with --force",
+                "skein node ls shows why the node is not marked as down; if it is permanently gone, retry the \
+                 command with --force",
             ),
             (Code::NotFound, _) if is("secret") => Some("skein secret ls"),
             (Code::NotFound, _) if is("user") => Some("skein user ls"),
@@ -194,7 +194,7 @@ impl Refusal {
             (Code::NotFound, _) if about(&["pool"]) => Some("skein pool ls"),
             (Code::NotFound, _) if about(&["master", "member"]) => Some("skein cluster status"),
             (Code::Unimplemented, _) => {
-                Some("skein version shows whether the masters are older than this command")
+                Some("skein version shows whether the masters are older than this client")
             }
             _ => None,
         }
@@ -209,7 +209,7 @@ impl fmt::Display for Refusal {
             f.write_str(message)?;
         } else {
             let count = self.fields.len();
-            write!(f, "{count} {}", if count == 1 { "field is wrong" } else { "fields are wrong" })?;
+            write!(f, "{count} {}", if count == 1 { "field is invalid" } else { "fields are invalid" })?;
         }
         for (field, description) in &self.fields {
             write!(f, "\n  {field}: {description}")?;
@@ -246,27 +246,30 @@ impl fmt::Display for Failure {
                 f.write_str(&lines.join("\n"))
             }
             Self::Unreachable(attempts) => {
-                f.write_str("no master can be reached")?;
+                f.write_str("no master is reachable")?;
                 for attempt in attempts {
                     write!(f, "\n  {attempt}")?;
                 }
-                f.write_str("\nnext: name your masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein context --help")
+                f.write_str("\nnext: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein \
+                    context --help")
             }
             Self::NotFormed { address, name } => write!(
                 f,
-                "master {name} ({address}) belongs to no cluster yet: it was started without --initial-masters\n\
-                 next, to begin a cluster: start it again with --initial-masters {name}=HOST:PORT, its cluster address\n\
-                 next, to add it to a cluster: skein --master MEMBER cluster add-master {name} --api-address {address} \
-                 --cluster-address HOST:PORT"
+                "master {name} ({address}) does not belong to a cluster yet: it was started without \
+                 --initial-masters\n\
+                 next, to bootstrap a cluster: restart it with --initial-masters {name}=HOST:PORT, its cluster \
+                 address\n\
+                 next, to add it to a cluster: skein --master MEMBER cluster add-master {name} --api-address \
+                 {address} --cluster-address HOST:PORT"
             ),
             Self::GaveUp { after, last, is_read, outcome_unknown } => {
                 write!(
                     f,
-                    "no master could answer within {}; the last error was {last}",
+                    "no master could handle the request within {}; the last error was {last}",
                     exact_duration(*after)
                 )?;
                 if *outcome_unknown {
-                    f.write_str("\nthe change may have been made: check before you repeat the command")?;
+                    f.write_str("\nthe change may have been applied: check before you retry the command")?;
                 }
                 f.write_str("\nnext: skein cluster status")?;
                 if *is_read {
@@ -274,7 +277,7 @@ impl fmt::Display for Failure {
                 }
                 Ok(())
             }
-            Self::Changes => f.write_str("something would change"),
+            Self::Changes => f.write_str("changes are pending"),
             Self::Command(code) => write!(f, "exit code {code}"),
             Self::NoPlan(why) => why.fmt(f),
             Self::Refused(refusal) => refusal.fmt(f),

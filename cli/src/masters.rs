@@ -75,7 +75,7 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     let bare = bare.strip_prefix("http://").unwrap_or(bare).trim_end_matches('/');
     if bare.starts_with("https://") {
         return Err(format!(
-            "{text}: leave out https://; connections to a cluster that you log in to with skein login are encrypted"
+            "{text}: omit https://; connections are encrypted automatically after skein login"
         ));
     }
     let has_port = bare.rsplit_once(':').is_some_and(|(host, port)| {
@@ -86,7 +86,7 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     let address = if has_port { bare.to_owned() } else { format!("{bare}:{DEFAULT_PORT}") };
     let is_bad = bare.is_empty() || (!has_port && bare.contains(':') && !bare.ends_with(']'));
     if is_bad || Endpoint::from_shared(format!("http://{address}")).is_err() {
-        return Err(format!("{text:?} is not the address of a master: HOST:PORT"));
+        return Err(format!("{text:?} is not a valid master address: expected HOST:PORT"));
     }
     Ok(address)
 }
@@ -215,7 +215,7 @@ impl Masters {
             .boxed_local()
         };
         self.retry(repeat, &attempt).await?;
-        answer.take().ok_or_else(|| Failure::Failed("the master sent no answer".to_owned()))
+        answer.take().ok_or_else(|| Failure::Failed("the master sent no response".to_owned()))
     }
 
     /// Not generic, so that it is compiled once and not for each call of the API.
@@ -243,7 +243,7 @@ impl Masters {
                         }
                         Ok(Err(status)) => status,
                         Err(_) => {
-                            Status::deadline_exceeded(format!("no answer within {}", exact_duration(limit)))
+                            Status::deadline_exceeded(format!("no response within {}", exact_duration(limit)))
                         }
                     };
                     match judge(&status, repeat) {
@@ -317,7 +317,7 @@ impl<'a> Search<'a> {
             return Err(self.give_up(attempt, nobody));
         }
         if self.began.elapsed() >= NOTICE_AFTER && self.noticed.insert(attempt.to_string()) {
-            (self.masters.notice)(&format!("waiting for an answer ({attempt})"));
+            (self.masters.notice)(&format!("waiting for a response ({attempt})"));
         }
         if round_is_over {
             let jitter = 0.5 + rand::random::<f64>() / 2.0;

@@ -88,7 +88,7 @@ pub async fn wait(app: &App, goals: Vec<Goal>, args: &WaitArgs) -> Result<(), Fa
         return Ok(());
     }
     app.on_interrupt(format!(
-        "no longer waiting; the cluster continues\nnext: {}",
+        "no longer waiting; the operation continues in the background\nnext: {}",
         goals.first().map(follow_up).unwrap_or_default()
     ));
     let mut view = View::new(app, goals);
@@ -155,8 +155,8 @@ fn follow_up(goal: &Goal) -> String {
         Goal::Running { name, .. } => format!("skein service ps {name} --watch"),
         Goal::Removed { .. } => "skein service ls".to_owned(),
         Goal::Drained { name, .. } => format!(
-            "skein node drain {name} --force stops what is left (--deadline 10m: later), skein node activate {name} ends \
-             the drain"
+            "skein node drain {name} --force stops the remaining instances (--deadline 10m does so later); \
+             skein node activate {name} cancels the drain"
         ),
     }
 }
@@ -170,7 +170,7 @@ async fn unplaced(app: &App, on_node: &[&Instance]) -> Result<Option<String>, Fa
     }
     let instances = app.api.instances(&left.service_id, "").await?;
     let waits = |one: &&Instance| one.node_id.is_empty() && is_wanted(one) && !one.explanation.is_empty();
-    Ok(instances.iter().find(waits).map(|one| format!("{} waits: {}", one.name, one.explanation)))
+    Ok(instances.iter().find(waits).map(|one| format!("{} is waiting: {}", one.name, one.explanation)))
 }
 
 /// What the watches have reported so far.

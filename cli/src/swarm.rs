@@ -58,7 +58,7 @@ pub fn stacks(objects: &[Json]) -> Result<Vec<SwarmStack>, String> {
         } else if spec["Data"].is_string() {
             configs.insert(text(&spec["Name"]), spec);
         } else if !spec["Name"].is_string() && !object["Scope"].is_string() {
-            return Err(format!("object {number} is not a service or config of a Swarm"));
+            return Err(format!("object {number} is not a Swarm service or config"));
         }
     }
     Ok(services.into_iter().map(|(name, services)| stack(name, services, &configs)).collect())

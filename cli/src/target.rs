@@ -104,15 +104,14 @@ fn access(known: &Context, environment: &BTreeMap<String, String>) -> Result<Acc
         return match token {
             None => Ok(Access::default()),
             Some(_) => Err(Failure::Usage(format!(
-                "there is a token, but no pin, so the token would be sent without encryption\n\
-                 next: set {PIN} as well; skein context ls -o json shows it where you are logged in"
+                "a token is set without a cluster pin, so it would be sent unencrypted\n\
+                 next: also set {PIN}; skein context ls -o json shows the pin on a machine where you are logged \
+                 in"
             ))),
         };
     };
-    let pin = pin
-        .trim()
-        .parse::<Digest>()
-        .map_err(|error| Failure::Usage(format!("pin of the cluster: {error}")))?;
+    let pin =
+        pin.trim().parse::<Digest>().map_err(|error| Failure::Usage(format!("cluster pin: {error}")))?;
     let token = token.map(|text| api_token(&text)).transpose()?;
     Access::encrypted(pin, token.as_ref()).map_err(Failure::Failed)
 }
@@ -125,7 +124,7 @@ fn api_token(text: &str) -> Result<TokenText, Failure> {
         return Ok(token);
     }
     Err(Failure::Usage(format!(
-        "{TOKEN} needs a token for calls, which begins with skt_\nnext: skein token create USER"
+        "{TOKEN} must be an API token, which starts with skt_\nnext: skein token create USER"
     )))
 }
 
@@ -193,9 +192,9 @@ mod tests {
             assert_eq!(found, expected, "{masters:?} {context:?} {variables:?}");
         }
         for (variables, said) in [
-            (&[(TOKEN, token.as_str())][..], "without encryption"),
+            (&[(TOKEN, token.as_str())][..], "sent unencrypted"),
             (&[(PIN, "07")], "64 hexadecimal digits"),
-            (&[(PIN, pin.as_str()), (TOKEN, "skt_x")], "not a complete token"),
+            (&[(PIN, pin.as_str()), (TOKEN, "skt_x")], "incomplete token"),
         ] {
             let failure = chosen(&["x"], None, variables).unwrap_err();
             assert_eq!(failure.exit_code(), 64);

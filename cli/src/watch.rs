@@ -103,7 +103,7 @@ impl<'a, S: Subject> Watch<'a, S> {
                     self.search = None;
                     self.take(S::decode(message));
                 }
-                Ok(None) => self.broken(&Status::unavailable("the stream ended")).await?,
+                Ok(None) => self.broken(&Status::unavailable("the stream was closed")).await?,
                 Err(status) => self.broken(&status).await?,
             }
         }

@@ -31,9 +31,12 @@ const TOP: Keys = &[
     ("route", Read),
     ("receivers", Read),
     ("inhibit", Read),
-    ("groups", Refused("put the rules of Prometheus' groups below rules: one after the other")),
-    ("inhibit_rules", Refused("write inhibit: with source, target and equal")),
-    ("global", Refused("there is none: receivers say everything themselves")),
+    (
+        "groups",
+        Refused("rule groups are not supported: list the rules of all Prometheus groups under rules:"),
+    ),
+    ("inhibit_rules", Refused("use inhibit: with source, target and equal")),
+    ("global", Refused("global settings are not supported: configure each receiver separately")),
 ];
 const RULE: Keys = &[
     ("alert", Read),
@@ -75,7 +78,7 @@ const EMAIL: Keys = &[
     ("password_file", Read),
     (
         "password",
-        Refused("passwords are not kept in the cluster: write password_file, a file on the masters"),
+        Refused("passwords are not stored in the cluster: set password_file to a file on the masters"),
     ),
 ];
 const EXEC: Keys = &[("command", Read)];
@@ -214,7 +217,7 @@ fn rule(field: &Field<'_>, report: &mut Report) -> Option<AlertRule> {
 
 fn route(field: &Field<'_>, depth: usize, report: &mut Report) -> Option<Route> {
     if depth > MAX_DEPTH {
-        field.error(report, format!("routes are nested more than {MAX_DEPTH} deep"));
+        field.error(report, format!("routes are nested more than {MAX_DEPTH} levels deep"));
         return None;
     }
     let section = field.section(ROUTE, report)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// # Errors
 /// What is wrong and what would be accepted.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration: write for example 90s, 1m30s or 500ms");
+    let wrong = || format!("{text:?} is not a valid duration: use a value such as 90s, 1m30s or 500ms");
     if text == "0" {
         return Ok(Duration::ZERO);
     }
@@ -16,7 +16,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         return Err(format!("-{number} is negative"));
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(format!("{text} has no unit: write for example {text}s"));
+        return Err(format!("{text} has no unit: add one, such as {text}s"));
     }
     let (mut rest, mut total) = (text, 0u128);
     while !rest.is_empty() {
@@ -62,7 +62,8 @@ fn decimal(number: &str, unit: u128) -> Option<u128> {
 /// # Errors
 /// What is wrong and what would be accepted.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size: write for example 512M, 1.5G or a number of bytes");
+    let wrong =
+        || format!("{text:?} is not a valid size: use a value such as 512M, 1.5G or a number of bytes");
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let power = match unit.trim_start().to_ascii_lowercase().as_str() {
@@ -83,7 +84,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 /// # Errors
 /// What is wrong and what would be accepted.
 pub fn parse_cpu_millis(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a number of processors: write for example '0.5' or '2'");
+    let wrong = || format!("{text:?} is not a valid number of CPUs: use a value such as '0.5' or '2'");
     let nano = decimal(text, 1_000_000_000).ok_or_else(wrong)?;
     let millis = (nano + 500_000) / 1_000_000;
     u64::try_from(millis.max(u128::from(nano > 0))).map_err(|_| wrong())
@@ -113,15 +114,15 @@ mod tests {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
         for (text, error) in [
-            ("10", "has no unit: write for example 10s"),
+            ("10", "has no unit: add one, such as 10s"),
             ("-1s", "negative"),
-            ("", "not a duration"),
-            ("s", "not a duration"),
-            ("1d", "not a duration"),
-            ("1 s", "not a duration"),
-            (".s", "not a duration"),
-            ("99999999999999999999h", "not a duration"),
-            ("9999999h", "not a duration"),
+            ("", "not a valid duration"),
+            ("s", "not a valid duration"),
+            ("1d", "not a valid duration"),
+            ("1 s", "not a valid duration"),
+            (".s", "not a valid duration"),
+            ("99999999999999999999h", "not a valid duration"),
+            ("9999999h", "not a valid duration"),
         ] {
             let found = parse_duration(text).expect_err(text);
             assert!(found.contains(error), "{text}: {found}");

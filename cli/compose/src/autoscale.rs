@@ -76,7 +76,7 @@ fn read_with(
         (Some(max), _) => max.count(1, report)?,
         (None, Some(max)) => max,
         (None, None) => {
-            field.error(report, "max is required: the largest number of instances");
+            field.error(report, "max is required: the maximum number of instances");
             return None;
         }
     };
@@ -167,7 +167,7 @@ fn external(item: &Field<'_>, policy: &mut AutoscalePolicy, origins: &mut Origin
         (Some(value), None) => (Spread::Whole, value),
         (None, Some(average)) => (Spread::Each, average),
         _ => {
-            item.error(report, "expected either value (of the whole) or average_value (for each instance)");
+            item.error(report, "expected either value (total) or average_value (per instance)");
             return;
         }
     };
@@ -216,7 +216,7 @@ fn combination(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut
     };
     if weighted == Some(false) {
         if let Some(field) = section.get("combine") {
-            field.error(report, "alpha and beta are nothing to max: leave them out, or combine: weighted");
+            field.error(report, "alpha and beta require combine: weighted");
         }
         return;
     }
@@ -302,7 +302,11 @@ fn floor(
     }
     let (Some(cron), Some(lasts), Some(min)) = (section.get("cron"), section.get("for"), section.get("min"))
     else {
-        item.error(report, "cron, for and min are required: when it begins, how long it lasts, how many");
+        item.error(
+            report,
+            "cron, for and min are required: the start time, the duration \
+            and the minimum number of instances",
+        );
         return None;
     };
     Some(ScheduledFloor {

@@ -110,7 +110,7 @@ fn method(field: &Field<'_>, section: &Section<'_>, report: &mut Report) -> Opti
         _ => {
             field.error(
                 report,
-                "dump and load belong together: one writes the backup, the other one reads it",
+                "dump and load must be set together: dump writes the backup, and load reads it",
             );
             return None;
         }

@@ -94,7 +94,7 @@ fn shares(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Report
             Some((name, value)) => {
                 policy.weights.push(NodeWeight { label: name.to_owned(), value: value.to_owned(), weight });
             }
-            None => label.error(report, "expected a node's label: NAME=VALUE"),
+            None => label.error(report, "expected a node label: NAME=VALUE"),
         }
     }
 }
@@ -107,7 +107,7 @@ fn prefer(section: &Section<'_>, report: &mut Report) -> Option<Prefer> {
     let choices = [("local-node", Prefer::LocalNode), ("same-zone", zone)];
     let prefer = section.get("prefer").and_then(|field| field.choice(&choices, report));
     if let (Some(label), None | Some(Prefer::LocalNode)) = (label, &prefer) {
-        label.error(report, "means something only beside prefer: same-zone");
+        label.error(report, "applies only with prefer: same-zone");
     }
     prefer
 }

@@ -211,7 +211,7 @@ fn external(kind: Kind, key: &str, section: &Section<'_>, report: &mut Report) -
     };
     for field in kind.sources().iter().chain(&["labels"]).filter_map(|key| section.get(key)) {
         let message = format!(
-            "an external {} exists already, so its content cannot be set here: remove this key",
+            "an external {} already exists, so its content cannot be set here: remove this key",
             kind.word()
         );
         field.error(report, message);
@@ -225,7 +225,7 @@ fn is_valid(kind: Kind, spec: &ConfigSpec, field: &Field<'_>, report: &mut Repor
     let found: Vec<String> = match kind {
         Kind::Secret if size == 0 => vec!["a secret cannot be empty".to_owned()],
         Kind::Secret if size > MAX_SECRET_BYTES => {
-            vec![format!("{size} bytes are more than the limit of {MAX_SECRET_BYTES} for a secret")]
+            vec![format!("{size} bytes exceed the limit of {MAX_SECRET_BYTES} for a secret")]
         }
         _ => spec.violations().0.into_iter().map(|violation| violation.description).collect(),
     };
@@ -339,7 +339,7 @@ fn long(kind: Kind, item: &Field<'_>, configs: &Configs, report: &mut Report) ->
     let section = item.section(keys::CONFIG_MOUNT, report)?;
     let Some(source) = section.get("source") else {
         let word = kind.word();
-        item.error(report, format!("source is required: a {word} of the top-level {word}s"));
+        item.error(report, format!("source is required: a {word} declared under the top-level {word}s"));
         return None;
     };
     let mut mount = mount(kind, &source, &source.text(report)?, configs, report)?;

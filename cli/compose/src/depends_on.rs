@@ -87,7 +87,7 @@ pub fn check(services: &[StackService], report: &mut Report) {
                     origin.at,
                     &origin.path,
                     format!(
-                        "{name} never completes, because it is no job: set its deploy.mode to replicated-job"
+                        "{name} never completes, because it is not a job: set its deploy.mode to replicated-job"
                     ),
                 );
             }
@@ -177,9 +177,7 @@ impl Order {
         let name = services[first].key.clone();
         let service = &mut services[last];
         if let Some(origin) = service.origins.find("depends_on") {
-            let message = format!(
-                "{names} -> {name} is a circle, in which each waits for the other: {name} is ignored here"
-            );
+            let message = format!("dependency cycle: {names} -> {name}; the dependency on {name} is ignored");
             report.warn(origin.at, &origin.path, message);
         }
         if let Some(position) = service.depends_on.iter().position(|dependency| dependency.service == name) {

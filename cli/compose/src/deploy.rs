@@ -33,8 +33,9 @@ pub fn read(
         // Containers on other nodes have no address of their own that the name could resolve to.
         field.warn(
             report,
-            "ignored: the service's name has one address, at which every node balances. tasks.NAME has the addresses of its \
-             nodes, where ports with mode: host are open as they are written; SRV records of _tcp.tasks.NAME have the others",
+            "ignored: the service name resolves to one virtual IP, which every node load-balances. tasks.NAME \
+             resolves to the service's nodes, where ports with mode: host are open as specified; the SRV \
+             records of _tcp.tasks.NAME list the other ports",
         );
     }
     if let Some(field) = section.get("labels") {
@@ -136,11 +137,16 @@ fn resources(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> R
 pub fn pids(field: &Field<'_>, report: &mut Report) -> Option<u32> {
     match field.signed(report)? {
         0 | -1 => {
-            field.warn(report, format!("every container has a limit: here it is {DEFAULT_PIDS} processes"));
+            field.warn(
+                report,
+                format!(
+                    "the number of processes cannot be unlimited: the default limit of {DEFAULT_PIDS} applies"
+                ),
+            );
             None
         }
         number => u32::try_from(number).ok().or_else(|| {
-            field.error(report, format!("{number} is not a number of processes: write 1 or more"));
+            field.error(report, format!("{number} is not a valid number of processes: use 1 or more"));
             None
         }),
     }

@@ -67,18 +67,20 @@ fn substitute(
                             report.warn(
                                 node.at,
                                 path,
-                                format!("the variable {name} is not set, so it is empty here"),
+                                format!("the variable {name} is not set and defaults to an empty string"),
                             );
                         }
                     }
                     for name in &done.unclear {
                         let message = format!(
-                            "docker stack deploy takes what follows ${name} for its default; here it is text: write ${{{name}}}"
+                            "docker stack deploy treats what follows ${name} as its default value, but Skein \
+                             treats it as literal text: write ${{{name}}}"
                         );
                         report.warn(node.at, path, message);
                     }
                     if done.has_lost_dollar {
-                        let message = "a $ that begins no variable is left out, as docker stack deploy does: write $$ to keep it";
+                        let message = "a $ that does not start a variable is dropped, as in docker stack deploy: write $$ \
+                            to keep it";
                         report.warn(node.at, path, message);
                     }
                     scalar.text = done.text;

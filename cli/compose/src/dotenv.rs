@@ -99,7 +99,7 @@ fn checked_name(text: &str) -> Result<String, String> {
     if name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c)) {
         Ok(name.to_owned())
     } else {
-        Err(format!("{name:?} is not the name of a variable: write NAME=VALUE"))
+        Err(format!("{name:?} is not a valid variable name: use NAME=VALUE"))
     }
 }
 
@@ -179,10 +179,10 @@ pub fn parse_env_file(text: &str) -> Result<Vec<(String, Option<String>)>, BadLi
             None => (line, None),
         };
         if name.is_empty() {
-            return Err(bad("the name of a variable is missing before the =".to_owned()));
+            return Err(bad("the variable name is missing before the =".to_owned()));
         }
         if name.contains([' ', '\t']) {
-            return Err(bad(format!("{name:?} is not the name of a variable: it has white space in it")));
+            return Err(bad(format!("{name:?} is not a valid variable name: it contains whitespace")));
         }
         found.push((name.to_owned(), value));
     }

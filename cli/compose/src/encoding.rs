@@ -8,9 +8,9 @@
 pub enum NotText {
     #[error("line {line} is not UTF-8 (it looks like {looks_like}): save the file as UTF-8")]
     OtherEncoding { line: usize, looks_like: &'static str },
-    #[error("the file is UTF-16 and damaged on line {line}: save it as UTF-8")]
+    #[error("the file is UTF-16 and corrupt on line {line}: save it as UTF-8")]
     BrokenUtf16 { line: usize },
-    #[error("line {line} has a NUL byte: this is no text file")]
+    #[error("line {line} contains a NUL byte: this is not a text file")]
     Binary { line: usize },
 }
 
@@ -44,7 +44,7 @@ fn utf8(bytes: Vec<u8>) -> Result<String, NotText> {
         let bytes = error.as_bytes();
         // These five bytes are undefined in Windows-1252.
         let is_windows = !bytes.iter().any(|byte| [0x81, 0x8d, 0x8f, 0x90, 0x9d].contains(byte));
-        let looks_like = if is_windows { "Windows-1252" } else { "an encoding with one byte a character" };
+        let looks_like = if is_windows { "Windows-1252" } else { "a single-byte encoding" };
         NotText::OtherEncoding { line: line_of(bytes, end), looks_like }
     })
 }
@@ -103,14 +103,11 @@ mod tests {
                 &b"a: 1\nb: caf\xe9\n"[..],
                 "line 2 is not UTF-8 (it looks like Windows-1252): save the file as UTF-8",
             ),
-            (
-                b"\x81",
-                "line 1 is not UTF-8 (it looks like an encoding with one byte a character): save the file as UTF-8",
-            ),
-            (b"abc\n\n\0", "line 3 has a NUL byte: this is no text file"),
-            (b"\0\0\0\0", "line 1 has a NUL byte: this is no text file"),
-            (b"\xff\xfea\0\n\0b", "the file is UTF-16 and damaged on line 2: save it as UTF-8"),
-            (b"\xff\xfe\x00\xd8a\0", "the file is UTF-16 and damaged on line 1: save it as UTF-8"),
+            (b"\x81", "line 1 is not UTF-8 (it looks like a single-byte encoding): save the file as UTF-8"),
+            (b"abc\n\n\0", "line 3 contains a NUL byte: this is not a text file"),
+            (b"\0\0\0\0", "line 1 contains a NUL byte: this is not a text file"),
+            (b"\xff\xfea\0\n\0b", "the file is UTF-16 and corrupt on line 2: save it as UTF-8"),
+            (b"\xff\xfe\x00\xd8a\0", "the file is UTF-16 and corrupt on line 1: save it as UTF-8"),
         ] {
             assert_eq!(decode(bytes.to_vec()).unwrap_err().to_string(), message, "{bytes:?}");
         }

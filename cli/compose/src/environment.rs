@@ -109,13 +109,14 @@ fn outside(
     match (value, &outside) {
         (None, None) => {
             let message = format!(
-                "{name} has no value here and is not set in your shell: containers get no {name}, not even the image's"
+                "{name} has no value here and is not set in your shell: {name} will be unset in containers, \
+                 even if the image sets it"
             );
             field.warn(report, message);
         }
         (Some(_), Some(outside)) if !outside.is_empty() => {
             let message = format!(
-                "{name} is empty here and takes its value from your shell, as docker stack deploy does"
+                "{name} is empty here and takes its value from your shell, as in docker stack deploy"
             );
             field.warn(report, message);
         }

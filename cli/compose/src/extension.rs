@@ -255,8 +255,8 @@ fn blocks_updates(spec: &ServiceSpec) -> Option<String> {
     let is_blocked = replicas > 0 && least >= replicas && spec.update.order == UpdateOrder::StopFirst;
     is_blocked.then(|| {
         format!(
-            "all {replicas} replicas must stay available, so updates and drains can replace none of them: write less \
-             than {replicas}, or deploy.update_config.order: start-first"
+            "all {replicas} replicas must stay available, so updates and drains cannot replace any of them: use \
+             a value below {replicas}, or set deploy.update_config.order: start-first"
         )
     })
 }
@@ -264,7 +264,7 @@ fn blocks_updates(spec: &ServiceSpec) -> Option<String> {
 fn job(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut Report) {
     let Some(section) = field.section(keys::JOB, report) else { return };
     if !spec.mode.is_job() {
-        field.error(report, "belongs to deploy.mode replicated-job or global-job");
+        field.error(report, "applies only to deploy.mode replicated-job or global-job");
         return;
     }
     let at_a_time = section.get("parallelism").and_then(|field| field.count(0, report));

@@ -115,7 +115,9 @@ impl<'a> Field<'a> {
             let written = &scalar.text;
             self.warn(
                 report,
-                format!("{written} is the number {printed}, as Docker reads it; write '{written}' to keep it as it is"),
+                format!(
+                    "Docker reads {written} as the number {printed}; write '{written}' to keep it unchanged"
+                ),
             );
         }
         Some(printed)
@@ -144,7 +146,7 @@ impl<'a> Field<'a> {
                 let text = self.text(report)?;
                 let words = shlex::split(&text);
                 if words.is_none() {
-                    self.error(report, "a quote or an escape is not closed");
+                    self.error(report, "unterminated quote or escape sequence");
                 }
                 words
             }
@@ -195,7 +197,7 @@ impl<'a> Field<'a> {
             Some(value) if (low..=high).contains(&value) => {
                 let written = &scalar.text;
                 if scalar.plain && written.starts_with('0') && written.len() > 1 {
-                    self.warn(report, format!("{written} is the number {value}, as Docker reads it"));
+                    self.warn(report, format!("Docker reads {written} as the number {value}"));
                 }
                 Some(value)
             }
@@ -221,7 +223,7 @@ impl<'a> Field<'a> {
 
     /// Returns a ratio from 0 to 1, in thousandths.
     pub fn permille(&self, report: &mut Report) -> Option<u16> {
-        let expected = "a part from 0 to 1, such as 0.25";
+        let expected = "a fraction from 0 to 1, such as 0.25";
         let scalar = self.scalar(expected, report)?;
         match amount::parse_permille(&scalar.text) {
             Some(permille) => Some(permille),
@@ -250,7 +252,7 @@ impl<'a> Field<'a> {
     }
 
     pub fn cpu_millis(&self, report: &mut Report) -> Option<u64> {
-        self.amount("a number of processors such as '0.5'", amount::parse_cpu_millis, report)
+        self.amount("a number of CPUs such as '0.5'", amount::parse_cpu_millis, report)
     }
 
     fn amount<T>(

@@ -75,7 +75,7 @@ fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     let missed = missed.filter(move |tool| !(is_off && tool.name == "Traefik"));
     missed.map(|tool| {
         let (name, instead) = (tool.name, (tool.read)(&spec.labels).instead());
-        format!("{name} cannot read these labels, because Skein does not have the API of Swarm: write {instead} instead")
+        format!("{name} cannot read these labels, because Skein does not provide the Swarm API: use {instead} instead")
     })
 }
 
@@ -94,7 +94,7 @@ pub fn translate(labels: &mut Labels) -> Translation {
             labels.retain(|label, _| !(tool.is_its)(label));
         } else {
             done.notes.push(format!(
-                "Skein does not read the labels of {}: write {}",
+                "Skein does not read the labels of {}: use {}",
                 tool.name,
                 meaning.instead()
             ));
@@ -138,7 +138,7 @@ impl Meaning {
                     let hosts: Vec<&str> = found.hosts.iter().map(String::as_str).collect();
                     let hosts = hosts.join(", ");
                     done.notes
-                        .push(format!("{hosts} had TLS: add tls: CONFIG with a certificate to its routes"));
+                        .push(format!("{hosts} used TLS: add tls: CONFIG with a certificate to its routes"));
                 }
             }
             Self::Schedule { cron, skips_running } => {
@@ -260,7 +260,7 @@ mod tests {
         ] {
             let found: Vec<String> = warnings(&spec(labels)).collect();
             let [found] = found.as_slice() else { panic!("{labels:?}: {found:?}") };
-            assert!(found.ends_with(&format!("write {instead} instead")), "{found}");
+            assert!(found.ends_with(&format!("use {instead} instead")), "{found}");
         }
     }
 
@@ -276,9 +276,9 @@ mod tests {
                 &[host, port, tls],
                 0,
                 json!({ "routes": [{ "host": "a.example", "port": 80 }] }),
-                "a.example had TLS",
+                "a.example used TLS",
             ),
-            (&[host, team], 2, json!({}), "does not read the labels of Traefik: write x-skein"),
+            (&[host, team], 2, json!({}), "does not read the labels of Traefik: use x-skein"),
             (&[host, ("traefik.enable", "false")], 0, json!({}), ""),
             (&[("swarm.cronjob.schedule", "@daily")], 0, json!({ "schedule": "@daily" }), ""),
             (

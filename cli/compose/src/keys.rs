@@ -28,15 +28,15 @@ pub type Keys = &'static [(&'static str, Fate)];
 
 use Fate::{Ignored, Read, Refused};
 
-const AS_STACK: &str = "ignored, as docker stack deploy does";
+const AS_STACK: &str = "ignored, as in docker stack deploy";
 pub const FLAT: &str = "ignored: all services share one flat network";
 const NO_FIXED_ADDRESS: &str =
-    "ignored, as docker stack deploy does: other services find this one by its name";
-const EVERY_ADDRESS: &str = "ignored, as docker stack deploy does: the port is open at all addresses of a node, or at \
-     its agent's --ingress-address";
+    "ignored, as in docker stack deploy: other services reach this service by its name";
+const EVERY_ADDRESS: &str = "ignored, as in docker stack deploy: the port is open on all addresses of a node, \
+    or on its agent's --ingress-address";
 const AS_SERVICE: &str =
-    "not supported: run it as a service, and give its name to the services that use it in environment";
-const DEVICES: &str = "ask for devices of nodes instead: x-skein: { devices: { gpu: 1 } }";
+    "not supported: run it as a service, and pass its name to its clients in environment";
+const DEVICES: &str = "request node devices instead: x-skein: { devices: { gpu: 1 } }";
 const SECRET_STORE: &str =
     "not supported: the masters store secrets themselves, so set file or environment instead";
 const LIMITS: &str = "not supported: set deploy.resources.limits instead";
@@ -50,7 +50,7 @@ pub const TOP: Keys = &[
     ("networks", Read),
     ("configs", Read),
     ("secrets", Read),
-    ("include", Refused("not supported: name every file with a -c of its own")),
+    ("include", Refused("not supported: pass each file with a separate -c")),
     ("models", Refused(AS_SERVICE)),
 ];
 
@@ -59,11 +59,9 @@ pub const SERVICE: Keys = &[
     ("attach", Ignored(AS_STACK)),
     (
         "blkio_config",
-        Refused(
-            "not supported: keep services that load the disk on separate nodes with x-skein.anti_affinity",
-        ),
+        Refused("not supported: keep disk-intensive services on separate nodes with x-skein.anti_affinity"),
     ),
-    ("build", Ignored("ignored, as docker stack deploy does: build the image beforehand")),
+    ("build", Ignored("ignored, as in docker stack deploy: build the image beforehand")),
     ("cap_add", Read),
     ("cap_drop", Read),
     ("cgroup", Ignored(AS_STACK)),
@@ -81,7 +79,7 @@ pub const SERVICE: Keys = &[
     ("cpu_shares", Refused(LIMITS)),
     ("cpus", Refused("not supported: set deploy.resources.limits.cpus instead")),
     ("cpuset", Refused(LIMITS)),
-    ("credential_spec", Refused("not supported: it has a meaning on Windows only, so remove it")),
+    ("credential_spec", Refused("not supported: it applies only to Windows, so remove it")),
     ("depends_on", Read),
     ("deploy", Read),
     ("develop", Ignored(AS_STACK)),
@@ -105,8 +103,8 @@ pub const SERVICE: Keys = &[
     ("image", Read),
     ("init", Read),
     ("ipc", Ignored(AS_STACK)),
-    ("isolation", Ignored("ignored: it has a meaning on Windows only")),
-    ("label_file", Refused("not supported: write the labels under labels instead")),
+    ("isolation", Ignored("ignored: it applies only to Windows")),
+    ("label_file", Refused("not supported: list the labels under labels instead")),
     ("labels", Read),
     ("links", Ignored(AS_STACK)),
     ("logging", Read),
@@ -116,7 +114,7 @@ pub const SERVICE: Keys = &[
     (
         "mem_swappiness",
         Refused(
-            "not supported: set deploy.resources.limits.memory instead; with a limit a container does not swap",
+            "not supported: set deploy.resources.limits.memory instead; a container with a memory limit does not swap",
         ),
     ),
     ("memswap_limit", Refused(LIMITS)),
@@ -126,41 +124,36 @@ pub const SERVICE: Keys = &[
     ("oom_score_adj", Read),
     ("pid", Ignored(AS_STACK)),
     ("pids_limit", Read),
-    (
-        "platform",
-        Ignored("ignored: write node.platform.arch == amd64 in deploy.placement.constraints instead"),
-    ),
+    ("platform", Ignored("ignored: add node.platform.arch == amd64 to deploy.placement.constraints instead")),
     ("ports", Read),
     (
         "post_start",
         Refused(
-            "not supported: let the container's command do it, or a service with deploy.mode: replicated-job",
+            "not supported: do this in the container's command, or in a service with deploy.mode: replicated-job",
         ),
     ),
     (
         "pre_stop",
         Refused(
-            "not supported: let the container do it when it gets its stop_signal, within stop_grace_period",
+            "not supported: do this in the container when it receives its stop_signal, within stop_grace_period",
         ),
     ),
     ("privileged", Ignored(AS_STACK)),
     (
         "profiles",
-        Refused(
-            "not supported: put the service into a file of its own, and add that with -c when you want it",
-        ),
+        Refused("not supported: move the service to a separate file, and add that file with -c when needed"),
     ),
     ("models", Refused(AS_SERVICE)),
     ("provider", Refused(AS_SERVICE)),
-    ("pull_refresh_after", Ignored("ignored: set pull_policy to say when an image is pulled")),
+    ("pull_refresh_after", Ignored("ignored: set pull_policy to control when an image is pulled")),
     ("pull_policy", Read),
     ("read_only", Read),
     ("restart", Read),
     (
         "runtime",
         Refused(
-            "not supported: make it the default-runtime of Docker on some nodes, label them, and write \
-             node.labels.runtime == NAME in deploy.placement.constraints",
+            "not supported: make it Docker's default-runtime on some nodes, label those nodes, and add \
+             node.labels.runtime == NAME to deploy.placement.constraints",
         ),
     ),
     ("scale", Refused("not supported: set deploy.replicas instead")),
@@ -182,7 +175,7 @@ pub const SERVICE: Keys = &[
     ("user", Read),
     ("userns_mode", Ignored(AS_STACK)),
     ("uts", Refused("not supported: set hostname instead")),
-    ("volume_driver", Refused("not supported: set driver of the volume under the top-level volumes instead")),
+    ("volume_driver", Refused("not supported: set the volume's driver under the top-level volumes instead")),
     ("volumes", Read),
     (
         "volumes_from",
@@ -213,14 +206,14 @@ pub const UPDATE: Keys = &[
     ("parallelism", Read),
 ];
 pub const ENV_FILE: Keys = &[
-    ("format", Ignored("ignored: every line is read as it is written, as docker stack deploy does")),
+    ("format", Ignored("ignored: every line is read literally, as in docker stack deploy")),
     ("path", Read),
     ("required", Read),
 ];
 pub const DEPENDENCY: Keys = &[
     ("condition", Read),
     ("required", Read),
-    ("restart", Ignored("ignored: a service is not restarted when one that it depends on is")),
+    ("restart", Ignored("ignored: a service is not restarted when one of its dependencies restarts")),
 ];
 pub const PREFERENCE: Keys = &[("spread", Read)];
 pub const GENERIC_RESOURCE: Keys = &[("discrete_resource_spec", Read)];
@@ -410,10 +403,10 @@ pub const MOUNT: Keys = &[
     ("bind", Read),
     (
         "cluster",
-        Refused("not supported: write type: volume, with the storage's driver under the top-level volumes"),
+        Refused("not supported: use type: volume, and set the storage driver under the top-level volumes"),
     ),
     ("consistency", Ignored("ignored: it has no effect on Linux")),
-    ("image", Refused("not supported: copy the files into the image of the service")),
+    ("image", Refused("not supported: copy the files into the service's image")),
     ("read_only", Read),
     ("source", Read),
     ("target", Read),
@@ -422,9 +415,9 @@ pub const MOUNT: Keys = &[
     ("volume", Read),
 ];
 pub const MOUNT_BIND: Keys = &[
-    ("create_host_path", Ignored("ignored, as docker stack deploy does: the path must exist on the node")),
+    ("create_host_path", Ignored("ignored, as in docker stack deploy: the path must exist on the node")),
     ("propagation", Read),
-    ("recursive", Refused("not supported: remove it; what is mounted below the path is always visible")),
+    ("recursive", Refused("not supported: remove it; mounts below the path are always visible")),
     ("selinux", Ignored("ignored: label the path on the node with chcon")),
 ];
 pub const MOUNT_VOLUME: Keys = &[("labels", Read), ("nocopy", Read), ("subpath", Read)];
@@ -457,7 +450,7 @@ pub const SECRET: Keys = &[
     (
         "template_driver",
         Refused(
-            "not supported: containers receive a secret unchanged; placeholders are filled in only in configs",
+            "not supported: containers receive a secret unchanged; placeholders are expanded only in configs",
         ),
     ),
 ];
@@ -471,7 +464,7 @@ pub const NETWORK: Keys = &[
     ("enable_ipv4", Read),
     ("enable_ipv6", Ignored("ignored: containers have IPv4 addresses")),
     ("external", Read),
-    ("internal", Ignored("ignored: all services share one flat network, and can connect to the outside")),
+    ("internal", Ignored("ignored: all services share one flat network and can make outbound connections")),
     ("ipam", Ignored(FLAT)),
     ("labels", Read),
     ("name", Read),
@@ -500,7 +493,7 @@ pub fn check(entries: &[Entry], path: &str, keys: Keys, report: &mut Report) {
             Some(Ignored(reason)) => report.warn(at, &path, reason),
             Some(Refused(reason)) => report.error(at, &path, reason),
             None if entry.key == "x-skein" => {
-                report.error(at, &path, "x-skein is not read here: write it in a service");
+                report.error(at, &path, "x-skein is not read here: move it into a service");
             }
             None if entry.key.starts_with("x-") => {}
             None => report.error(at, &path, unknown(&entry.key, keys)),
@@ -528,14 +521,14 @@ fn unknown(key: &str, keys: Keys) -> String {
         return message;
     }
     if keys == SERVICE && DEPLOY.iter().any(|(name, _)| *name == key) {
-        return format!("unknown key; write {key} under deploy");
+        return format!("unknown key; {key} goes under deploy");
     }
     match closest_word(key, keys.iter().filter(|(_, fate)| *fate == Read).map(|(name, _)| *name)) {
         Some(near) => format!("unknown key; did you mean {near}?"),
         None => {
             let known: Vec<&str> =
                 keys.iter().filter(|(_, fate)| *fate == Read).map(|(name, _)| *name).collect();
-            format!("unknown key; known here: {}", known.join(", "))
+            format!("unknown key; valid keys: {}", known.join(", "))
         }
     }
 }

@@ -24,7 +24,7 @@ pub fn near(text: &str, at: Position) -> Option<(Position, String)> {
     };
     for (number, line) in lines.iter().rev() {
         if line.trim_start().starts_with(FENCE) {
-            let message = "this is the code fence of a Markdown text: remove the lines that begin with ```";
+            let message = "this is a Markdown code fence: remove the lines that start with ```";
             return found(*number, 0, message.to_owned());
         }
         if let Some((column, message)) = space(line) {
@@ -35,7 +35,7 @@ pub fn near(text: &str, at: Position) -> Option<(Position, String)> {
             return found(
                 *number,
                 column,
-                "a tab indents this line: YAML is indented with spaces".to_owned(),
+                "this line is indented with a tab: YAML requires spaces".to_owned(),
             );
         }
     }
@@ -51,10 +51,10 @@ pub fn space(line: &str) -> Option<(usize, String)> {
     let code = u32::from(char);
     let before: String = line.chars().take(column).collect();
     let place = match before.trim().rsplit(' ').next() {
-        Some(word) if !word.is_empty() => format!("after {word} stands {name}"),
+        Some(word) if !word.is_empty() => format!("{word} is followed by {name}"),
         _ => format!("the line begins with {name}"),
     };
-    Some((column, format!("{place} (U+{code:04X}): write an ordinary space instead")))
+    Some((column, format!("{place} (U+{code:04X}): replace it with a regular space")))
 }
 
 #[cfg(test)]
@@ -68,10 +68,10 @@ mod tests {
             (
                 "services:\n  web:\n    image:\u{a0}nginx\n    ports: []\n",
                 4,
-                Some((3, 11, "after image: stands a no-break space (U+00A0)")),
+                Some((3, 11, "image: is followed by a no-break space (U+00A0)")),
             ),
             ("\u{a0}\u{a0}web: x", 1, Some((1, 1, "the line begins with a no-break space"))),
-            ("services:\n\tweb: x\n", 2, Some((2, 1, "a tab indents this line"))),
+            ("services:\n\tweb: x\n", 2, Some((2, 1, "this line is indented with a tab"))),
             ("services: [unclosed", 1, None),
             ("", 1, None),
         ] {

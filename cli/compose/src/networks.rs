@@ -39,16 +39,16 @@ impl Special {
             Self::Host => field.warn(
                 report,
                 format!(
-                    "{name} is the node's own network, and here the service gets a network of its own: only its published \
-                     ports are open on the node, and it sees none of the node's interfaces. Publish each port that it \
-                     listens on: ports: [{{ target: PORT, published: PORT, mode: host }}]"
+                    "{name} is the node's own network, but Skein gives the service a separate network: only its \
+                     published ports are open on the node, and it cannot see the node's interfaces. Publish \
+                     each port that it listens on: ports: [{{ target: PORT, published: PORT, mode: host }}]"
                 ),
             ),
             Self::None => field.error(
                 report,
                 format!(
-                    "{name} means no network at all, and every service has one: remove it if others may reach the service, \
-                     or run the container outside of Skein with docker run --network none"
+                    "{name} disables networking, but every service has a network: remove it if other services \
+                     may reach this one, or run the container outside Skein with docker run --network none"
                 ),
             ),
         }

@@ -54,8 +54,8 @@ fn is_there(asked: TaskName<'_>, services: &HashMap<&str, &StackService>) -> boo
 fn warning(TaskName { name, port }: TaskName<'_>) -> String {
     let port = port.map_or_else(|| "a port".to_owned(), |port| format!("port {port}"));
     format!(
-        "tasks.{name} has the addresses of nodes, not of containers: {port} is open there only if {name} publishes it with \
-         mode: host. The ports of its instances are in the SRV records of _tcp.tasks.{name}"
+        "tasks.{name} resolves to nodes, not to containers: {port} is open there only if {name} publishes it \
+         with mode: host. The ports of its instances are in the SRV records of _tcp.tasks.{name}"
     )
 }
 

@@ -36,7 +36,7 @@ fn read(text: &str, report: &mut Report) -> Vec<PoolSpec> {
     let top = Field { path: String::new(), at: Position::start_of(0), node: &root };
     let Some(section) = top.section(keys::POOLS, report) else { return Vec::new() };
     let Some(pools) = section.get("pools") else {
-        top.error(report, "pools is required: a map of names and what each pool is");
+        top.error(report, "pools is required: a map of pool names to pool definitions");
         return Vec::new();
     };
     let Some(pools) = pools.free_section(report) else { return Vec::new() };
@@ -60,7 +60,7 @@ fn pool(name: &str, field: &Field<'_>, report: &mut Report) -> Option<PoolSpec> 
     }
     let before = report.errors();
     let Some(max) = section.get("max") else {
-        field.error(report, "max is required: the largest number of nodes");
+        field.error(report, "max is required: the maximum number of nodes");
         return None;
     };
     let duration = |key: &str, report: &mut Report| section.get(key).and_then(|field| field.duration(report));
@@ -236,10 +236,10 @@ fn cost(field: &Field<'_>, report: &mut Report) -> Option<u64> {
 
 /// `10%` or `10`.
 fn percent(field: &Field<'_>, report: &mut Report) -> Option<u32> {
-    let scalar = field.scalar("a part such as 10%", report)?;
+    let scalar = field.scalar("a percentage such as 10%", report)?;
     let read = scalar.text.trim().trim_end_matches('%').parse().ok();
     if read.is_none() {
-        field.error(report, format!("{:?} is not a part such as 10%", scalar.text));
+        field.error(report, format!("{:?} is not a percentage such as 10%", scalar.text));
     }
     read
 }
@@ -299,10 +299,14 @@ pools:
     fn what_is_wrong_is_told_with_its_place() {
         for (from, to, told) in [
             ("max: 4", "max: 0", "6:10: pools.burst.max: expected a whole number from 1"),
-            ("min: 1", "min: 5", "5:10: pools.burst.min: 5 is more than max, which is 4"),
+            ("min: 1", "min: 5", "5:10: pools.burst.min: 5 is greater than max (4)"),
             ("min: 1", "mni: 1", "5:5: pools.burst.mni"),
-            ("p create", "/bin/sh", "4:22: pools.burst.provider.exec.create: \"/bin/sh\" is not a file name"),
-            ("create: p create, ", "", "pools.burst.provider.exec: the program to run is required"),
+            (
+                "p create",
+                "/bin/sh",
+                "4:22: pools.burst.provider.exec.create: \"/bin/sh\" must be a file name",
+            ),
+            ("create: p create, ", "", "pools.burst.provider.exec: an executable is required"),
             ("cost: 0.25", "cost: cheap", "15:11: pools.burst.cost: \"cheap\" is not a cost"),
             ("gpu=2", "gpu", "pools.burst.template.resources[0]: \"gpu\" is not NAME=COUNT"),
             ("cloud:8086", "cloud", "pools.cloud.provider.external_grpc.address: \"cloud\" is not host:port"),

@@ -17,9 +17,9 @@ use super::{
 
 /// A larger range is treated as a mistake. The cluster has the same limit for the ports of a service.
 const MAX_RANGE: u16 = 1024;
-const ADDRESS_IGNORED: &str = "is ignored, as docker stack deploy does: the port is open at all addresses of every node. If only \
-     services of the cluster use it, remove it here: they reach it by the service's name. To open ports at one address \
-     of each node, start the agents with --ingress-address";
+const ADDRESS_IGNORED: &str = "is ignored, as in docker stack deploy: the port is open on all addresses of \
+    every node. If only services in the cluster use it, remove it here: they reach it by the service name. To \
+    open ports on only one address of each node, start the agents with --ingress-address";
 const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
 
 /// Reads `expose` and `ports`. `expose` lists ports that are reachable only by the name of the service; a port that is
@@ -69,7 +69,7 @@ fn published(port: &PortSpec) -> Option<u16> {
 fn exposed(item: &Field<'_>, report: &mut Report) -> Vec<PortSpec> {
     let ports = short(item, report).unwrap_or_default();
     if ports.iter().any(|port| published(port).is_some()) {
-        item.error(report, "a port to be published belongs into ports");
+        item.error(report, "to publish a port, list it under ports");
     }
     ports
 }
@@ -120,7 +120,7 @@ fn parse_short(text: &str) -> Result<Short, String> {
         None => target.map(|port| (port, None)).collect(),
         Some(outside) if outside.len() == target.len() => target.zip(outside.map(Some)).collect(),
         Some(outside) if target.len() == 1 => outside.map(|port| (*target.start(), Some(port))).collect(),
-        Some(_) => return Err(format!("the two ranges of {text} differ in length")),
+        Some(_) => return Err(format!("the two ranges in {text} differ in length")),
     };
     let port =
         |(container_port, port)| PortSpec { container_port, protocol, publish: Publish::Ingress { port } };
@@ -129,21 +129,20 @@ fn parse_short(text: &str) -> Result<Short, String> {
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    bare.parse()
-        .map_err(|_| format!("{text:?} is not an IP address: write PUBLISHED:TARGET, such as 8080:80"))
+    bare.parse().map_err(|_| format!("{text:?} is not an IP address: use PUBLISHED:TARGET, such as 8080:80"))
 }
 
 fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let port = |part: &str| {
         let number = part.parse::<u16>().ok().filter(|number| *number > 0);
-        number.ok_or_else(|| format!("{part:?} is not a port: write a number from 1 to 65535"))
+        number.ok_or_else(|| format!("{part:?} is not a valid port: use a number from 1 to 65535"))
     };
     let (start, end) = match text.split_once('-') {
         Some((start, end)) => (port(start)?, port(end)?),
         None => (port(text)?, port(text)?),
     };
     if start > end {
-        return Err(format!("the range {text} ends before it begins"));
+        return Err(format!("the range {text} ends before it starts"));
     }
     if end - start >= MAX_RANGE {
         return Err(format!("the range {text} has more than {MAX_RANGE} ports"));
@@ -163,7 +162,7 @@ fn long(item: &Field<'_>, report: &mut Report) -> Option<PortSpec> {
     };
     let outside = section.get("published").map(|field| number(field, 0, report));
     let Some(target) = section.get("target") else {
-        item.error(report, "target is required: the port in the container");
+        item.error(report, "target is required: the container port");
         return None;
     };
     let container_port = number(target, 1, report)?;
@@ -256,13 +255,13 @@ mod tests {
     #[test]
     fn short_form_refused() {
         for (text, error) in [
-            ("", "not a port"),
-            ("http", "not a port"),
-            ("0", "not a port"),
-            ("70000", "not a port"),
-            ("80:", "not a port"),
+            ("", "not a valid port"),
+            ("http", "not a valid port"),
+            ("0", "not a valid port"),
+            ("70000", "not a valid port"),
+            ("80:", "not a valid port"),
             ("80/sctp", "not one of tcp, udp"),
-            ("91-90:80-81", "ends before it begins"),
+            ("91-90:80-81", "ends before it starts"),
             ("90-92:80-81", "differ in length"),
             ("1-5000", "more than 1024"),
             ("localhost:8080:80", "not an IP address"),

@@ -92,7 +92,7 @@ fn grpc(field: &Field<'_>, report: &mut Report) -> Option<ProbeTest> {
 
 fn required_port(field: &Field<'_>, section: &Section<'_>, report: &mut Report) -> Option<u16> {
     let Some(field) = section.get("port") else {
-        field.error(report, "port is required: one of the container");
+        field.error(report, "port is required: the container port");
         return None;
     };
     port(&field, report)

@@ -83,7 +83,7 @@ fn logging(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Opt
     origins.add("spec.container.logging", &field.path, field.node.at);
     let driver = section.get("driver").and_then(|field| field.text(report)).unwrap_or_default();
     if driver == "none" {
-        field.warn(report, "skein logs will have nothing to show");
+        field.warn(report, "skein logs will show no output");
     }
     let options = section.get("options").map(|field| field.labels(report)).unwrap_or_default();
     Some(Logging { driver, options })

@@ -31,7 +31,7 @@ pub fn read(field: &Field<'_>, is_rollback: bool, report: &mut Report) -> Update
         // Swarm accepts a rollback as the reaction to a failed rollback, and pauses instead.
         let goes_in_circles = is_rollback && action == FailureAction::Rollback;
         if goes_in_circles {
-            field.warn(report, "a rollback that fails is not rolled back again: it pauses, as in Swarm");
+            field.warn(report, "a failed rollback is not rolled back again: it pauses, as in Swarm");
         }
         policy.failure_action = if goes_in_circles { FailureAction::Pause } else { action };
     }

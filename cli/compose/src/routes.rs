@@ -70,7 +70,7 @@ fn only_port(item: &Field<'_>, spec: &ServiceSpec, report: &mut Report) -> Optio
     if let [port] = ports.as_slice() {
         return Some(*port);
     }
-    item.error(report, "port is required: the port in the container");
+    item.error(report, "port is required: the container port");
     None
 }
 
@@ -86,7 +86,7 @@ fn tls(field: &Field<'_>, configs: &Configs, report: &mut Report) -> Option<Rout
     }
     let section = field.section(keys::ROUTE_TLS, report)?;
     let Some(certificate) = section.get("certificate") else {
-        field.error(report, "certificate is required: a secret or config of the file");
+        field.error(report, "certificate is required: a secret or config declared in the file");
         return None;
     };
     let certificate = config(&certificate, configs, report)?;

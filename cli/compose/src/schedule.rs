@@ -29,7 +29,7 @@ pub fn read(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Op
 fn whole(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<Schedule> {
     let section = field.section(keys::SCHEDULE, report)?;
     let Some(line) = section.get("cron") else {
-        field.error(report, "cron is required: a line such as \"30 2 * * *\", or @daily");
+        field.error(report, "cron is required: an expression such as \"30 2 * * *\", or @daily");
         return None;
     };
     for key in ["cron", "time_zone", "starting_deadline", "keep_completed", "keep_failed"] {

@@ -195,7 +195,7 @@ fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut Report) {
         }
         ("no" | "false", _) => field.warn(
             report,
-            "ignored, as docker stack deploy does: set deploy.restart_policy.condition: none instead",
+            "ignored, as in docker stack deploy: set deploy.restart_policy.condition: none instead",
         ),
         ("always" | "unless-stopped", _) => {}
         ("on-failure", _) => spec.restart.condition = RestartCondition::OnFailure,
@@ -218,7 +218,7 @@ fn healthcheck(field: &Field<'_>, report: &mut Report) -> Option<Healthcheck> {
     let disable = section.get("disable").and_then(|field| field.boolean(report)).unwrap_or(false);
     let test = match section.get("test") {
         Some(test) if disable => {
-            test.error(report, "a check that is disabled has no test: remove test or disable");
+            test.error(report, "a disabled health check cannot have a test: remove test or disable");
             None
         }
         Some(test) => health_test(&test, report),
@@ -226,7 +226,8 @@ fn healthcheck(field: &Field<'_>, report: &mut Report) -> Option<Healthcheck> {
         None => {
             field.error(
                 report,
-                "test is required: the times of the image's own check cannot be changed, so repeat its test here",
+                "test is required: the timing of the image's own health check cannot be overridden, so repeat \
+                 its test here",
             );
             None
         }
@@ -246,7 +247,7 @@ fn start_interval(section: &Section<'_>, report: &mut Report) -> Duration {
     let Some(field) = section.get("start_interval") else { return Duration::ZERO };
     field.warn(
         report,
-        "Docker before version 25 ignores this and uses interval; a startup probe of x-skein does not",
+        "Docker before version 25 ignores this and uses interval; an x-skein startup probe works with any version",
     );
     field.duration(report).unwrap_or_default()
 }
@@ -264,7 +265,8 @@ fn health_test(field: &Field<'_>, report: &mut Report) -> Option<HealthTest> {
         // Docker passes all of them to the shell, which uses the first as the command line.
         ("CMD-SHELL", [line, _, ..]) => {
             let message = format!(
-                "the shell runs only {line:?}, as with Docker, and takes the rest for $0, $1 and so on: write one text"
+                "the shell runs only {line:?}, as in Docker, and treats the rest as $0, $1 and so on: use a \
+                 single string"
             );
             field.warn(report, message);
             Some(HealthTest::Exec(
@@ -274,7 +276,7 @@ fn health_test(field: &Field<'_>, report: &mut Report) -> Option<HealthTest> {
         _ => {
             field.error(
                 report,
-                "expected [CMD, program, argument...], [CMD-SHELL, line], [NONE] or one line of text",
+                "expected [CMD, program, argument...], [CMD-SHELL, line], [NONE] or a single string",
             );
             None
         }

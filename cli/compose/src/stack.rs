@@ -110,7 +110,7 @@ fn read_into(
         section.get("networks").map(|field| networks::declared(&field, report)).unwrap_or_default();
     let Some(services) = section.get("services") else {
         if report.errors() == 0 {
-            report.error_of_file("the file has no services: write them under services:");
+            report.error_of_file("the file has no services: define them under services:");
         }
         return None;
     };
@@ -142,7 +142,7 @@ fn stack_name(input: &Input<'_>, field: Option<Field<'_>>, report: &mut Report) 
     };
     let wrong = |name: &str| {
         format!(
-            "{name:?} is not a name for a stack: use letters, digits, _ and -, and begin with a letter or digit"
+            "{name:?} is not a valid stack name: use letters, digits, _ and -, and start with a letter or digit"
         )
     };
     match (input.stack, written) {
@@ -161,7 +161,7 @@ fn stack_name(input: &Input<'_>, field: Option<Field<'_>>, report: &mut Report) 
             let name = name_of_folder(input.folder);
             if name.is_none() {
                 report.error_of_file(
-                    "the stack has no name: write name: NAME at the top of the file, or add --name NAME",
+                    "the stack has no name: set name: NAME at the top of the file, or add --name NAME",
                 );
             }
             name

@@ -25,17 +25,17 @@ pub struct Substituted {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubstituteError {
-    #[error("the $ begins no variable such as ${{NAME}}: write $$ for a dollar sign")]
+    #[error("the $ does not start a variable such as ${{NAME}}: write $$ for a dollar sign")]
     Dollar,
     #[error("the ${{ has no closing }}: write $$ for a dollar sign")]
     Unclosed,
-    #[error("{0:?} is not the name of a variable: use letters, digits and _, and no digit at the beginning")]
+    #[error("{0:?} is not a valid variable name: use letters, digits and _, and do not start with a digit")]
     Name(String),
-    #[error("after ${{{name} stands {found:?}: write }}, or a default such as ${{{name}:-value}}")]
+    #[error("${{{name} is followed by {found:?}: expected }}, or a default such as ${{{name}:-value}}")]
     Operator { name: String, found: char },
     #[error("the variable {name} must be set: {message}")]
     Required { name: String, message: String },
-    #[error("the defaults of variables are nested more than {MAX_NESTING} deep")]
+    #[error("variable defaults are nested more than {MAX_NESTING} levels deep")]
     Nesting,
 }
 
@@ -149,7 +149,7 @@ impl Reader<'_> {
         self.rest.next();
         match (operator, value) {
             ('?', None) if live => {
-                let message = if word.is_empty() { "it is not".to_owned() } else { word };
+                let message = if word.is_empty() { "it has no value".to_owned() } else { word };
                 Err(SubstituteError::Required { name, message })
             }
             ('+', None) => Ok(String::new()),
@@ -218,11 +218,11 @@ mod tests {
             ("$SET costs 5$", "write $$ for a dollar sign"),
             ("${SET", "no closing }"),
             ("${SET:-x", "no closing }"),
-            ("${}", "not the name of a variable"),
-            ("${1A}", "not the name of a variable"),
-            ("${SET!x}", "after ${SET stands '!'"),
+            ("${}", "not a valid variable name"),
+            ("${1A}", "not a valid variable name"),
+            ("${SET!x}", "${SET is followed by '!'"),
             ("${NONE:?give me}", "NONE must be set: give me"),
-            ("${EMPTY:?}", "EMPTY must be set: it is not"),
+            ("${EMPTY:?}", "EMPTY must be set: it has no value"),
         ] {
             let found = substitute(template, &lookup).expect_err(template).to_string();
             assert!(found.contains(error), "{template}: {found}");

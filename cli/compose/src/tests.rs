@@ -232,7 +232,7 @@ fn the_stack_has_a_name() {
         assert_eq!(read_as(given, text).unwrap().name, name);
     }
     for (given, text) in [(Some("no spaces"), text), (Some(""), text), (None, "name: -x\nservices: {}")] {
-        assert!(lines(&read_as(given, text).unwrap_err()).contains("is not a name for a stack"), "{given:?}");
+        assert!(lines(&read_as(given, text).unwrap_err()).contains("is not a valid stack name"), "{given:?}");
     }
 }
 
@@ -243,10 +243,10 @@ fn numbers_that_docker_changes_are_warned_about() {
     assert_eq!(found, ["288", "0440", "yes", "1.1"]);
     assert_eq!(
         findings(&web("environment:\n  MODE: 0440\n  VERSION: 1.10\n")),
-        "5:13: warning: services.web.environment.MODE: 0440 is the number 288, as Docker reads it; write '0440' to \
-         keep it as it is\n\
-         6:16: warning: services.web.environment.VERSION: 1.10 is the number 1.1, as Docker reads it; write '1.10' \
-         to keep it as it is"
+        "5:13: warning: services.web.environment.MODE: Docker reads 0440 as the number 288; write '0440' to \
+         keep it unchanged\n\
+         6:16: warning: services.web.environment.VERSION: Docker reads 1.10 as the number 1.1; write '1.10' \
+         to keep it unchanged"
     );
 }
 
@@ -260,7 +260,7 @@ fn variables_become_what_the_key_wants() {
     assert_eq!(found, ["EMPTY=", "OUTSIDE=from outside", "X=4"]);
     assert_eq!(
         findings(&web("user: ${NOBODY}\ncommand: ${NOBODY} x")),
-        "4:11: warning: services.web.user: the variable NOBODY is not set, so it is empty here"
+        "4:11: warning: services.web.user: the variable NOBODY is not set and defaults to an empty string"
     );
 }
 

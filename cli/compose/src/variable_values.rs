@@ -81,10 +81,15 @@ impl Variables {
         }
         let path = self.path.display().to_string();
         if let Some(problem) = &self.problem {
-            report.add_in(Severity::Warning, &path, None, format!("no variable is taken from it: {problem}"));
+            report.add_in(
+                Severity::Warning,
+                &path,
+                None,
+                format!("no variables are read from this file: {problem}"),
+            );
         }
         for BadLine { line, message } in &self.bad_lines {
-            report.add_in(Severity::Warning, &path, Some(*line), format!("the line is left out: {message}"));
+            report.add_in(Severity::Warning, &path, Some(*line), format!("the line is skipped: {message}"));
         }
     }
 

@@ -57,7 +57,7 @@ fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut Report) 
             if let Some(field) = section.get(key) {
                 field.error(
                     report,
-                    "an external volume exists already, so it cannot be set up here: remove this key",
+                    "an external volume already exists, so it cannot be configured here: remove this key",
                 );
             }
         }
@@ -116,7 +116,9 @@ fn tmpfs(item: &Field<'_>, report: &mut Report) -> Option<Mount> {
             },
             Some(("mode", mode)) => match u32::from_str_radix(mode, 8) {
                 Ok(mode) => options.mode = mode,
-                Err(_) => item.error(report, format!("{mode:?} is not a mode: write for example 1777")),
+                Err(_) => {
+                    item.error(report, format!("{mode:?} is not a valid mode: use a value such as 1777"))
+                }
             },
             _ => item.warn(report, format!("the option {option} is ignored")),
         }
@@ -157,7 +159,7 @@ fn short(item: &Field<'_>, volumes: &Volumes, files: &Files<'_>, report: &mut Re
             }
             other => item.error(
                 report,
-                format!("the option {other} is not supported: use ro, rw, nocopy or a kind of propagation"),
+                format!("the option {other} is not supported: use ro, rw, nocopy or a propagation mode"),
             ),
         }
     }
@@ -204,7 +206,7 @@ fn find(item: &Field<'_>, name: &str, volumes: &Volumes, report: &mut Report) ->
     }
     let mut hint = report.suggest(name, volumes.keys().map(String::as_str));
     if hint.is_empty() {
-        hint = format!("; write ./{name} for a folder beside the file");
+        hint = format!("; use ./{name} for a directory next to the file");
     }
     item.error(report, format!("the volume {name} is not declared under the top-level volumes{hint}"));
     None
@@ -249,7 +251,7 @@ fn options(section: &Section<'_>, mount: &mut Mount, report: &mut Report) {
         let Some(field) = section.get(name) else { continue };
         let Some(part) = field.section(keys, report) else { continue };
         if mount.kind != of {
-            field.error(report, format!("options for type: {name}, but the type is another"));
+            field.error(report, format!("these options apply only to type: {name}"));
             continue;
         }
         let options = &mut mount.options;

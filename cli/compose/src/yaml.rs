@@ -83,7 +83,7 @@ pub enum Dialect {
 pub fn read(text: &str, file: usize, dialect: Dialect, report: &mut Report) -> Option<Node> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.len() > MAX_BYTES {
-        let message = format!("the file has {} bytes; the limit is {} MiB", text.len(), MAX_BYTES >> 20);
+        let message = format!("the file is {} bytes; the limit is {} MiB", text.len(), MAX_BYTES >> 20);
         report.error(Position::start_of(file), "", message);
         return None;
     }
@@ -202,7 +202,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
                 (Event::DocumentStart(..), span) => {
                     if root.is_some() {
                         let message =
-                            "a second document begins here: everything from this line on is ignored";
+                            "a second document starts here: everything from this line on is ignored";
                         self.ignored.push(problem(self.file, span, message));
                         return Ok(root);
                     }
@@ -220,7 +220,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
         let (anchor, value, size, tag) = match event {
             Event::Alias(anchor) => {
                 let file = self.file;
-                let wrong = || problem(file, span, "this alias names the value that it is a part of");
+                let wrong = || problem(file, span, "this alias refers to a value that contains it");
                 let size = self.anchors.get(&anchor).map(|known| known.size).ok_or_else(wrong)?;
                 // The limit is checked before the copy is made.
                 self.keep(size, place.depth, span)?;
@@ -277,14 +277,12 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
         self.kept.nodes = self.kept.nodes.saturating_add(size.nodes);
         self.kept.bytes = self.kept.bytes.saturating_add(size.bytes);
         let message = if self.kept.nodes > MAX_NODES {
-            format!("with its aliases expanded the file has more than {MAX_NODES} values, which is the limit")
+            format!("the file exceeds the limit of {MAX_NODES} values when its aliases are expanded")
         } else if self.kept.bytes > MAX_EXPANDED_BYTES {
             let limit = MAX_EXPANDED_BYTES >> 20;
-            format!(
-                "with its aliases expanded the file has more than {limit} MiB of text, which is the limit"
-            )
+            format!("the file exceeds the limit of {limit} MiB of text when its aliases are expanded")
         } else if depth + size.depth > MAX_DEPTH {
-            format!("values are nested more than {MAX_DEPTH} deep, which is the limit")
+            format!("values exceed the nesting limit of {MAX_DEPTH} levels")
         } else {
             return Ok(());
         };
@@ -316,7 +314,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
             }
             let key = self.node(event, span, &place.key("?"))?;
             let Value::Scalar(Scalar { text, plain }) = key.node.value else {
-                return Err(problem(self.file, span, "a key must be text, not a list or a map"));
+                return Err(problem(self.file, span, "a key must be a string, not a list or a map"));
             };
             let (event, span) = self.next()?;
             let value = self.node(event, span, &place.key(&text))?;
@@ -328,7 +326,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
                 self.duplicates.push(Problem {
                     at: key.node.at,
                     path: place.key(&text).path,
-                    message: format!("the key is given twice; the first is on line {}", first.line),
+                    message: format!("duplicate key; first defined on line {}", first.line),
                 });
             } else {
                 seen.insert(text.clone(), key.node.at);

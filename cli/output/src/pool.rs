@@ -34,7 +34,7 @@ impl Row for Pool {
         let message = match (&self.manual, self.trouble.is_empty()) {
             (_, false) => self.trouble.clone(),
             (Some(manual), _) if text::instant(manual.until.as_ref()).is_some_and(|until| until > now) => {
-                format!("held at {} by hand. {}", manual.nodes, self.note)
+                format!("manually held at {}. {}", manual.nodes, self.note)
             }
             _ => self.note.clone(),
         };

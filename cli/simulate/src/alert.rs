@@ -56,7 +56,7 @@ impl Recording {
             }
         }
         if values.len() < 2 {
-            return Err(format!("{}: a series has at least two values, below a row of names", input.name));
+            return Err(format!("{}: a series needs a header row and at least two values", input.name));
         }
         Ok(Self { values, notes })
     }
@@ -70,7 +70,7 @@ pub fn windows(input: TextFile<'_>, name: &str) -> Result<Vec<Span>, String> {
     let wrong = |what: String| format!("{}: {what}", input.name);
     let known: Value = serde_json::from_str(input.text).map_err(|error| wrong(error.to_string()))?;
     let found = known.as_object().and_then(|known| known.iter().find(|(key, _)| key.ends_with(name)));
-    let Some((_, found)) = found else { return Err(wrong(format!("there is no {name:?}"))) };
+    let Some((_, found)) = found else { return Err(wrong(format!("there is no entry for {name:?}"))) };
     let span = |window: &Value| -> Result<Span, String> {
         let at = |index: usize| {
             let text = window.get(index).and_then(Value::as_str).unwrap_or_default();

@@ -126,13 +126,13 @@ impl Sheet {
             .collect();
         match values.as_slice() {
             [value] => Ok((time, *value)),
-            [] => Err(first.wrong("there is no number beside the time")),
+            [] => Err(first.wrong("there is no numeric column next to the timestamp")),
             several => {
                 let shown =
                     |column: &usize| name(*column).map_or_else(|| (column + 1).to_string(), str::to_owned);
                 let names: Vec<String> = several.iter().map(shown).collect();
                 let message = format!(
-                    "the columns {} are all numbers: give the one that counts the name value",
+                    "the columns {} are all numeric: rename the one to use to \"value\"",
                     names.join(", ")
                 );
                 Err(first.wrong(&message))
@@ -172,7 +172,7 @@ impl Sheet {
         if let Some(last) = self.rows.pop() {
             let words: Vec<&str> = last.iter().map(str::trim).filter(|cell| !cell.is_empty()).collect();
             self.notes.push(format!(
-                "{}:{}: the total in the last row is left out: {}",
+                "{}:{}: the total in the last row is ignored: {}",
                 self.file,
                 line(&last),
                 words.join(" ")
@@ -188,7 +188,7 @@ impl Sheet {
             let there = row.record.len();
             let is_wider = row.record.iter().skip(width).any(|cell| !cell.trim().is_empty());
             if there < width || is_wider {
-                return Err(row.wrong(&format!("{there} columns, the first row has {width}")));
+                return Err(row.wrong(&format!("{there} columns, but the first row has {width}")));
             }
         }
         Ok(())
@@ -208,7 +208,10 @@ impl Sheet {
 
     pub(super) fn unknown_form(&self, expected: &str) -> String {
         let names = self.names.join(",");
-        format!("{}:{}: the columns {names} are not known: expected {expected}", self.file, self.header_line)
+        format!(
+            "{}:{}: the columns {names} are not recognized: expected {expected}",
+            self.file, self.header_line
+        )
     }
 }
 
@@ -239,7 +242,7 @@ impl<'s> Row<'s> {
         if (0.0..1e18).contains(&value) {
             Ok(value as u64)
         } else {
-            Err(self.complaint(column, "a number from 0"))
+            Err(self.complaint(column, "a non-negative number"))
         }
     }
 
@@ -255,14 +258,15 @@ impl<'s> Row<'s> {
             return Err(self.wrong(&format!("{cell:?} is not a number")));
         }
         let Some(notation) = self.sheet.notations.get(place).copied().flatten() else {
-            let message = format!("{cell} can mean two numbers: write it without a thousands separator");
+            let message = format!("{cell} is ambiguous: write it without a thousands separator");
             return Err(self.wrong(&message));
         };
         match notation.read(cell) {
             Some(value) if value >= 0.0 => Ok(value),
-            Some(_) => Err(self.wrong(&format!("{cell} is less than 0"))),
+            Some(_) => Err(self.wrong(&format!("{cell} is negative"))),
             None => {
-                Err(self.wrong(&format!("{cell} has another decimal separator than the numbers above it")))
+                Err(self
+                    .wrong(&format!("{cell} uses a different decimal separator from the numbers above it")))
             }
         }
     }
@@ -332,7 +336,7 @@ fn records(file: &str, text: &str, limit: usize) -> Result<Table, String> {
             record.set_position(Some(position));
         }
         if rows.len() > limit {
-            return Err(format!("{file}:{}: more than {limit} rows, which is the limit", line(&record)));
+            return Err(format!("{file}:{}: the file exceeds the limit of {limit} rows", line(&record)));
         }
         rows.push(record);
     }

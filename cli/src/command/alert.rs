@@ -172,9 +172,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
         }
         Command::Test(args) => each(app, &args.receivers, |receiver| async move {
             match app.api.test_receiver(&receiver).await? {
-                problem if problem.is_empty() => {
-                    app.report(&format!("{receiver} has received the test alert\n"))
-                }
+                problem if problem.is_empty() => app.report(&format!("{receiver} received the test alert\n")),
                 problem => Err(Failure::Failed(format!("the test alert was not delivered: {problem}"))),
             }
         })
@@ -262,7 +260,10 @@ async fn silence(app: &App, command: SilenceCommand) -> Result<(), Failure> {
                 ..v1::Silence::default()
             };
             let made = app.api.create_silence(silence, duration_to_wire(args.lasts)).await?;
-            app.print_done(&made, &format!("silence {} lasts {}", made.id, text::exact_duration(args.lasts)))
+            app.print_done(
+                &made,
+                &format!("silence {} expires in {}", made.id, text::exact_duration(args.lasts)),
+            )
         }
         SilenceCommand::Ls(args) => {
             let mut silences = app.api.silences().await?;
@@ -275,7 +276,7 @@ async fn silence(app: &App, command: SilenceCommand) -> Result<(), Failure> {
         }
         SilenceCommand::Expire(args) => each(app, &args.silences, |id| async move {
             app.api.expire_silence(&id).await?;
-            app.report(&format!("silence {id} has ended\n"))
+            app.report(&format!("silence {id} expired\n"))
         })
         .await
         .map(drop),

@@ -115,7 +115,7 @@ async fn status(app: &App, args: &StatusArgs) -> Result<(), Failure> {
 /// `bar` is the duration that one bar covers.
 fn caption(bars: &[Bar], bar: Duration) -> String {
     let shown = u32::try_from(bars.len().min(chart::WIDTH)).unwrap_or(u32::MAX);
-    format!("the last {}, in instances", text::exact_duration(bar.saturating_mul(shown)))
+    format!("instances over the last {}", text::exact_duration(bar.saturating_mul(shown)))
 }
 
 async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
@@ -194,7 +194,7 @@ impl Row for AutoscaledService {
 impl AutoscaledService {
     fn why(&self, decision: &AutoscaleDecision) -> String {
         if self.0.stopped {
-            return "scaled to 0 by a user: skein service scale starts it again".to_owned();
+            return "scaled to 0 manually: start it again with skein service scale".to_owned();
         }
         let mut why = decision.explanation.clone();
         if let Some(floor) = &self.0.manual_floor {

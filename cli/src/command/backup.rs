@@ -93,7 +93,7 @@ async fn save(app: &App, file: &Path) -> Result<(), Failure> {
     let header = partial.finish(&path).map_err(|error| match error {
         BackupError::Io(error) => unwritable(file, &error),
         error => Failure::Failed(format!(
-            "the backup did not arrive in full: {error}; {} was not written\nnext: run the command again",
+            "the backup download is incomplete: {error}; {} was not written\nnext: retry the command",
             file.display()
         )),
     })?;
@@ -101,8 +101,9 @@ async fn save(app: &App, file: &Path) -> Result<(), Failure> {
     app.report(&format!("{} saved: revision {}, {}\n", file.display(), header.revision, text::bytes(size)))?;
     if let Some(encryption) = &header.encryption {
         let key = &encryption.cluster_key;
-        app.terminal
-            .note(&format!("It can be restored only with cluster key {key}: keep a copy of that file, too."));
+        app.terminal.note(&format!(
+            "It can be restored only with cluster key {key}: also keep a copy of the key file."
+        ));
     }
     Ok(())
 }
@@ -163,7 +164,7 @@ async fn verify(app: &App, args: &VerifyArgs) -> Result<(), Failure> {
     }
     let count = text::count(broken.len(), "rule");
     Err(Failure::Failed(format!(
-        "{} is complete, but its state violates {count}. It can be restored as it is.",
+        "{} is complete, but its state violates {count}. It can still be restored.",
         args.file.display()
     )))
 }
@@ -185,7 +186,7 @@ async fn key(app: &App, args: &VerifyArgs, header: &Header) -> Result<Option<Fil
     }
     app.api.backup_key(&encryption.cluster_key, &encryption.salt).await.map(Some).inspect_err(|_| {
         app.terminal.say(&format!(
-            "{} is complete. To look into it without a master: --cluster-key-file FILE",
+            "{} is complete. To inspect it without a master: --cluster-key-file FILE",
             args.file.display()
         ));
     })
@@ -238,7 +239,7 @@ async fn list(app: &App) -> Result<(), Failure> {
     let master = &listed.master;
     if listed.folder.is_empty() {
         app.terminal.note(&format!(
-            "{master} makes no backups by schedule: start all masters with --backup-dir FOLDER"
+            "{master} does not take scheduled backups: start all masters with --backup-dir DIR"
         ));
     } else if listed.folder.starts_with("s3://") {
         app.terminal.note(&format!("These files are in {}.", listed.folder));
@@ -251,7 +252,7 @@ async fn list(app: &App) -> Result<(), Failure> {
     if let Some(RestoreTest { ended_at, problem }) = &listed.restore_test {
         let age = text::age(ended_at.as_ref(), text::now());
         if problem.is_empty() {
-            app.terminal.note(&format!("The last restore test was successful ({age} ago)."));
+            app.terminal.note(&format!("The last restore test succeeded ({age} ago)."));
         } else {
             app.terminal.say(&format!("The last restore test failed ({age} ago): {problem}"));
         }

@@ -149,9 +149,9 @@ impl EndpointRow {
         let mut said = self.endpoint.out.clone();
         if self.endpoint.instance_id.is_empty() {
             let front = self.port.front.unwrap_or_default();
-            said.push("no instance".to_owned());
-            said.extend((front.waiting > 0).then(|| format!("{} requests wait", front.waiting)));
-            said.extend((front.refused > 0).then(|| format!("{} requests refused", front.refused)));
+            said.push("no instances".to_owned());
+            said.extend((front.waiting > 0).then(|| format!("{} requests queued", front.waiting)));
+            said.extend((front.refused > 0).then(|| format!("{} requests rejected", front.refused)));
         }
         if self.port.nodes == 0 {
             said.push("no load balancer has reported".to_owned());

@@ -18,7 +18,7 @@ use crate::{api, app::App, completion, connection::expects_encryption, failure::
 /// A member that takes longer to respond is shown as unreachable.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Explains why other masters reject root, who can use only the local master's socket without logging in.
-const NEEDS_LOGIN: &str = "it answers only after skein login";
+const NEEDS_LOGIN: &str = "authentication required: run skein login";
 
 /// Manage masters and cluster settings
 #[derive(Debug, clap::Subcommand)]
@@ -111,7 +111,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
                 cluster_address: args.cluster_address,
             };
             app.api.add_master(request).await?;
-            app.report(&format!("{} is a member and votes\n", args.name))
+            app.report(&format!("{} is now a voting member\n", args.name))
         }
         Command::RemoveMaster(args) => {
             app.api.remove_master(&args.name).await?;
@@ -151,7 +151,7 @@ fn round_trips(leader: &GetStatusResponse) -> Option<String> {
     let advice = if needed > timeout {
         let enough = needed.as_millis().next_multiple_of(100);
         format!(
-            "the leader may change needlessly: start all masters with --election-timeout {enough}ms or more\n"
+            "unnecessary leader elections may occur: start all masters with --election-timeout {enough}ms or more\n"
         )
     } else {
         String::new()
@@ -172,14 +172,16 @@ fn headline(status: &GetStatusResponse, members: &[MemberView]) -> String {
     let health = if all == 0 {
         "no members".to_owned()
     } else if unknown > 0 {
-        format!("{there} of {all} voters asked; log in with skein login to ask the others")
+        format!("{there} of {all} voters queried; log in with skein login to query the others")
     } else if there > all / 2 {
-        format!("{there} of {all} voters take part; the cluster tolerates the failure of {spare} more")
+        format!("{there} of {all} voters available; the cluster tolerates the failure of {spare} more")
     } else {
-        format!("{there} of {all} voters take part: no quorum, so nothing can be changed")
+        format!("{there} of {all} voters available: no quorum, so nothing can be changed")
     };
     let recovery = if status.recovery_open {
-        "A recovery is open: the masters start, stop and move nothing until skein recovery finish.\n\n"
+        "A recovery is in progress: the masters do not start, stop or move instances until you run skein \
+         recovery finish.\n\
+         \n"
     } else {
         ""
     };
@@ -193,7 +195,7 @@ fn unfinished_upgrade(members: &[MemberView]) -> String {
     newest.sort_by_key(|status| std::cmp::Reverse(status.supported_level));
     let told = newest.first().map(|status| {
         let GetStatusResponse { version, upgrade_waits_for, .. } = status;
-        format!("new functions of {version} are off until all masters run it; {upgrade_waits_for}\n\n")
+        format!("new features of {version} are disabled until all masters run it; {upgrade_waits_for}\n\n")
     });
     told.unwrap_or_default()
 }
@@ -204,7 +206,7 @@ fn differing_states(members: &[MemberView]) -> String {
     let differing = known.iter().filter(|member| member.state_differs);
     let line = |member: &Member| {
         format!(
-            "{}: its state differs from that of the other masters, which replace it; see skein events\n\n",
+            "{}: its state has diverged from the other masters, which will replace it; see skein events\n\n",
             member.name
         )
     };
@@ -238,7 +240,7 @@ fn maybe_locked(reason: String) -> String {
     if reason == NEEDS_LOGIN {
         reason
     } else {
-        format!("{reason}; after a start it waits for: skein cluster unlock")
+        format!("{reason}; if it has restarted, it is waiting for skein cluster unlock")
     }
 }
 
@@ -256,7 +258,7 @@ async fn ask_itself(app: &App, address: &str) -> Result<GetStatusResponse, Strin
             Err(NEEDS_LOGIN.to_owned())
         }
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("no answer within {}", text::exact_duration(MEMBER_TIMEOUT))),
+        Err(_) => Err(format!("no response within {}", text::exact_duration(MEMBER_TIMEOUT))),
     }
 }
 
@@ -396,7 +398,7 @@ mod tests {
         let mixed = [earlier.clone(), status("0.2.0", 2, "m1 runs an earlier version: upgrade it")];
         assert_eq!(
             unfinished_upgrade(&mixed.map(view)),
-            "new functions of 0.2.0 are off until all masters run it; m1 runs an earlier version: upgrade it\n\n"
+            "new features of 0.2.0 are disabled until all masters run it; m1 runs an earlier version: upgrade it\n\n"
         );
         assert_eq!(unfinished_upgrade(&[view(earlier), view(status("0.2.0", 2, ""))]), "");
     }
@@ -408,7 +410,7 @@ mod tests {
         let known = Member { name: "m2".to_owned(), state_differs: true, ..Default::default() };
         members[0].answer.as_mut().unwrap().members = vec![known];
         let text =
-            "m2: its state differs from that of the other masters, which replace it; see skein events\n\n";
+            "m2: its state has diverged from the other masters, which will replace it; see skein events\n\n";
         assert_eq!(differing_states(&members), text);
     }
 
@@ -418,18 +420,18 @@ mod tests {
         let cases = [
             (
                 [Some("m1"), Some("m1"), Some("m1")],
-                "3 of 3 voters take part; the cluster tolerates the failure of 1",
+                "3 of 3 voters available; the cluster tolerates the failure of 1",
             ),
             (
                 [Some("m1"), Some("m1"), None],
-                "2 of 3 voters take part; the cluster tolerates the failure of 0",
+                "2 of 3 voters available; the cluster tolerates the failure of 0",
             ),
             // m3 answers its API, but the other masters cannot reach it.
             (
                 [Some("m1"), Some("m1"), Some("")],
-                "2 of 3 voters take part; the cluster tolerates the failure of 0",
+                "2 of 3 voters available; the cluster tolerates the failure of 0",
             ),
-            ([Some(""), Some(""), Some("")], "0 of 3 voters take part: no quorum"),
+            ([Some(""), Some(""), Some("")], "0 of 3 voters available: no quorum"),
         ];
         for (leaders, expected) in cases {
             let members: Vec<_> =

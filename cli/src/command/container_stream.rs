@@ -38,7 +38,7 @@ impl ContainerStream {
         let (requests, mut answers) = exec::connect(app, start).await?;
         match next(&mut answers).await? {
             Some(Said::Started(started)) => Ok(Self { started, requests, answers }),
-            _ => Err(lost(&Status::unavailable("the stream did not begin"))),
+            _ => Err(lost(&Status::unavailable("the stream did not start"))),
         }
     }
 
@@ -64,7 +64,7 @@ impl ContainerStream {
 
 async fn next(answers: &mut Streaming<v1::ExecResponse>) -> Result<Option<Said>, Failure> {
     let answer = answers.message().await.map_err(|status| lost(&status))?;
-    let answer = answer.ok_or_else(|| lost(&Status::unavailable("the stream ended")))?;
+    let answer = answer.ok_or_else(|| lost(&Status::unavailable("the stream was closed")))?;
     Ok(answer.message)
 }
 

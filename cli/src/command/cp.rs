@@ -93,7 +93,9 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
             app.terminal.note(&copied_to(copied, &args.destination));
             Ok(())
         }
-        _ => Err(Failure::Usage("one of both must be in a container: INSTANCE:PATH".to_owned())),
+        _ => Err(Failure::Usage(
+            "either the source or the destination must be in a container: INSTANCE:PATH".to_owned(),
+        )),
     }
 }
 
@@ -155,7 +157,7 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
         Some((from, is_content, is_folder)) => name_there(&found, from, (*is_content, *is_folder), path)?,
         None if !found.is_folder => {
             return Err(Failure::Failed(format!(
-                "the destination {target}:{path} must be an existing folder"
+                "the destination {target}:{path} must be an existing directory"
             )));
         }
         None => PathBuf::new(),
@@ -191,10 +193,10 @@ fn name_there(
         return Ok(PathBuf::from(real.file_name().unwrap_or_default()));
     }
     if found.exists && is_folder {
-        return Err(Failure::Failed(format!("a folder cannot be copied to the file {path}")));
+        return Err(Failure::Failed(format!("a directory cannot be copied to the file {path}")));
     }
     if !is_folder && path.ends_with('/') {
-        return Err(Failure::Failed(format!("the destination folder {path} does not exist")));
+        return Err(Failure::Failed(format!("the destination directory {path} does not exist")));
     }
     Ok(PathBuf::from(&found.name))
 }

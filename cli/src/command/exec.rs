@@ -104,7 +104,7 @@ pub(super) async fn talk(
 
 fn start(app: &App, args: &Args) -> Result<v1::ExecStart, Failure> {
     if args.tty && args.interactive && !raw::is_terminal() {
-        return Err(Failure::Usage("standard input is not a terminal: leave out -t".to_owned()));
+        return Err(Failure::Usage("standard input is not a terminal: omit -t".to_owned()));
     }
     let variable = |text: &String| match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), value.to_owned()),
@@ -142,7 +142,8 @@ pub(super) async fn connect(
             async move { api::instances(channel).exec(ReceiverStream::new(stream)).await }
         })
         .await?;
-    let requests = sender.into_inner().ok_or_else(|| Failure::Failed("no master was asked".to_owned()))?;
+    let requests =
+        sender.into_inner().ok_or_else(|| Failure::Failed("no master was contacted".to_owned()))?;
     Ok((requests, answers))
 }
 
@@ -165,7 +166,7 @@ async fn output(
                 credit.add_permits(usize::try_from(bytes).unwrap_or(0).min(STDIN_WINDOW));
             }
             Some(Some(Said::Started(_)) | None) => {}
-            None => return Err(lost(Status::unavailable("the stream ended"))),
+            None => return Err(lost(Status::unavailable("the stream was closed"))),
         }
     }
 }
@@ -175,7 +176,9 @@ fn lost(status: Status) -> Failure {
         return status.into();
     }
     let why = status.message();
-    Failure::Failed(format!("the connection to the cluster was lost, and the command may still run ({why})"))
+    Failure::Failed(format!(
+        "the connection to the cluster was lost, and the command may still be running ({why})"
+    ))
 }
 
 /// Sends standard input. Never returns, because output may continue after the end of the input.

@@ -52,8 +52,9 @@ impl LoginArgs {
             // A token must not appear in logs.
             let typed = if self.token.starts_with("sk") { "this" } else { &self.token };
             Failure::Usage(format!(
-                "{typed} is not a complete login: skl_...@HOST:PORT\nnext: an admin gets one from skein user login NAME; to \
-                 log in to a registry of images: skein secret set registry.HOST, or docker login on each node"
+                "{typed} is not a complete login: expected skl_...@HOST:PORT\n\
+                 next: ask an admin to run skein user login NAME; to log in to an image registry, use skein \
+                 secret set registry.HOST, or docker login on each node"
             ))
         };
         let (token, addresses) = self.token.split_once('@').ok_or_else(incomplete)?;
@@ -62,19 +63,20 @@ impl LoginArgs {
             Purpose::Login => {}
             Purpose::Join => {
                 return Err(Failure::Usage(
-                    "this token is for a machine that joins the cluster\nnext: skein-agent run --join skj_...@HOST:PORT"
+                    "this is a join token, which adds a machine to the cluster\n\
+                     next: skein-agent run --join skj_...@HOST:PORT"
                         .to_owned(),
                 ));
             }
             Purpose::Unlock => {
                 return Err(Failure::Usage(
-                    "this key unlocks a master\nnext: on the machine of the master, skein cluster unlock"
+                    "this is an unlock key for a master\nnext: run skein cluster unlock on that master's machine"
                         .to_owned(),
                 ));
             }
             Purpose::Api => {
                 return Err(Failure::Usage(
-                    "this token is for calls, not for a login\nnext: set SKEIN_TOKEN and SKEIN_CLUSTER_PIN"
+                    "this is an API token, not a login token\nnext: set SKEIN_TOKEN and SKEIN_CLUSTER_PIN"
                         .to_owned(),
                 ));
             }
@@ -89,7 +91,8 @@ impl LoginArgs {
     /// When the token or an address is invalid.
     pub fn target(&self) -> Result<Target, Failure> {
         let (token, addresses) = self.parse()?;
-        let pin = token.pin.ok_or_else(|| Failure::Usage("the token names no cluster".to_owned()))?;
+        let pin =
+            token.pin.ok_or_else(|| Failure::Usage("the token does not identify a cluster".to_owned()))?;
         let access = Access::encrypted(pin, None).map_err(Failure::Failed)?;
         Ok(Target { addresses, access })
     }
@@ -134,8 +137,8 @@ pub fn follow_cluster_key(app: &App) {
     });
     match stored {
         Ok(true) => {}
-        Ok(false) => app.terminal.note(&format!("the cluster key was replaced: set {PIN}={new}")),
-        Err(failure) => app.terminal.say(&format!("the new pin of the cluster is not stored: {failure}")),
+        Ok(false) => app.terminal.note(&format!("the cluster key was rotated: set {PIN}={new}")),
+        Err(failure) => app.terminal.say(&format!("the new cluster pin could not be saved: {failure}")),
     }
 }
 
@@ -157,11 +160,11 @@ pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Resul
     let mut contexts = contexts::load(path)?;
     let (name, was_logged_in) = contexts.log_out(context)?;
     if !was_logged_in {
-        return Ok(terminal.print_line(&format!("{name} has no login"))?);
+        return Ok(terminal.print_line(&format!("not logged in to {name}"))?);
     }
     contexts::save(path, &contexts)?;
     terminal.print_line(&format!("logged out of {name}"))?;
-    terminal.note("the token itself stays valid until an admin ends it: skein token rm ID");
+    terminal.note("the token itself stays valid until an admin revokes it: skein token rm ID");
     Ok(())
 }
 
@@ -173,7 +176,7 @@ pub async fn who_am_i(app: &App) -> Result<(), Failure> {
         (Format::Table | Format::Wide, Some(user)) => {
             Ok(app.terminal.print_line(&format!("{}: {}", user.name, rights(user)))?)
         }
-        (Format::Table | Format::Wide, None) => Ok(app.terminal.print_line("you may do everything")?),
+        (Format::Table | Format::Wide, None) => Ok(app.terminal.print_line("you have full access")?),
         _ => app.print_one(&caller),
     }
 }
@@ -196,7 +199,7 @@ mod tests {
         );
         for (typed, said) in [
             (login.clone(), "this is not a complete login"),
-            (format!("{}@m1", &login[..70]), "not a complete token"),
+            (format!("{}@m1", &login[..70]), "incomplete token"),
             (format!("{}@m1", text(Purpose::Join)), "skein-agent run --join"),
             (format!("{}@m1", text(Purpose::Api)), "SKEIN_TOKEN"),
             (format!("{login}@"), "HOST:PORT"),

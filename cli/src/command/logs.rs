@@ -58,7 +58,7 @@ pub struct Args {
 
 pub fn parse_since(text: &str) -> Result<SystemTime, String> {
     if let Ok(ago) = humantime::parse_duration(text) {
-        return SystemTime::now().checked_sub(ago).ok_or_else(|| format!("{text} is too long ago"));
+        return SystemTime::now().checked_sub(ago).ok_or_else(|| format!("{text} is too far in the past"));
     }
     humantime::parse_rfc3339_weak(text).map_err(|_| {
         format!("{text:?} is neither a duration such as 10m nor a time such as 2026-01-31T12:00:00Z")

@@ -88,7 +88,7 @@ async fn query(app: &App, args: &QueryArgs) -> Result<(), Failure> {
         } else if names_a_metric(app, &args.expression).await? {
             "no result: the metric exists, but nothing matched the expression in this period"
         } else {
-            "no metric matches\nnext: skein metrics ls"
+            "no matching metrics\nnext: skein metrics ls"
         });
         return Ok(());
     }

@@ -151,7 +151,7 @@ fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
         Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
         None => match text.strip_suffix('-') {
             Some(key) => (key.to_owned(), None),
-            None => return Err("expected KEY=VALUE, or KEY- to remove one".to_owned()),
+            None => return Err("expected KEY=VALUE, or KEY- to remove a label".to_owned()),
         },
     };
     if label.0.is_empty() { Err("the key is missing".to_owned()) } else { Ok(label) }

@@ -220,7 +220,8 @@ async fn surplus(
     }
     if !surplus.is_empty() {
         let names: Vec<&str> = surplus.iter().map(name).collect();
-        app.terminal.note(&format!("not in the files, and kept without --prune: {}", names.join(", ")));
+        app.terminal
+            .note(&format!("not in the files, but kept because --prune is not set: {}", names.join(", ")));
     }
     Ok(Vec::new())
 }
@@ -297,7 +298,7 @@ fn lines(plan: &Plan, args: &Args) -> String {
     ));
     if steps.iter().any(|step| step.action != Action::Keep) {
         text.push_str(&format!(
-            "To apply it only if these services have not changed until then:\n  {}\n",
+            "To apply it only if these services have not changed in the meantime:\n  {}\n",
             command(args, &plan.etag)
         ));
     }

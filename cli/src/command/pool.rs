@@ -164,9 +164,9 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
             let pool = app.api.scale_pool(&args.pool, args.nodes, hold).await?;
             let said = match args.nodes {
                 Some(nodes) => {
-                    format!("{} keeps {nodes} nodes for {}", args.pool, text::exact_duration(hold))
+                    format!("{} is held at {nodes} nodes for {}", args.pool, text::exact_duration(hold))
                 }
-                None => format!("{} follows the demand again", args.pool),
+                None => format!("{} scales with demand again", args.pool),
             };
             app.print_done(&pool, &said)
         }
@@ -212,7 +212,7 @@ async fn simulate(app: &App, args: SimulateArgs) -> Result<(), Failure> {
     let answer = app.api.simulate_pools(pools, replicas).await?;
     app.print_list(&answer.pools)?;
     if matches!(app.format, Format::Table | Format::Wide) && answer.unplaced > 0 {
-        app.terminal.note(&format!("{} instances would still find no room", answer.unplaced));
+        app.terminal.note(&format!("{} instances would still not fit on any node", answer.unplaced));
     }
     Ok(())
 }

@@ -62,7 +62,7 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     if args.stop {
         let stopped = app.api.stop_rebalance().await?;
         let said =
-            if stopped { "stopped; moves in progress are finished" } else { "no rebalancing is in progress" };
+            if stopped { "stopped; moves in progress will finish" } else { "no rebalancing is in progress" };
         return app.report(&format!("{said}\n"));
     }
     let goal = if args.consolidate { RebalanceGoal::Consolidate } else { RebalanceGoal::Even };
@@ -72,7 +72,9 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
         return Ok(());
     }
     app.on_interrupt(
-        "no longer waiting; the cluster continues\nnext: skein rebalance --stop ends it".to_owned(),
+        "no longer waiting; rebalancing continues in the background\n\
+         next: to stop it, run skein rebalance --stop"
+            .to_owned(),
     );
     wait(app, args.wait.wait_timeout).await
 }
@@ -94,7 +96,7 @@ async fn wait(app: &App, longest: Duration) -> Result<(), Failure> {
     let mut moves = 0;
     loop {
         let Some(run) = app.api.cluster_config().await?.rebalance else {
-            app.terminal.note("the rebalancing is complete");
+            app.terminal.note("rebalancing is complete");
             return Ok(());
         };
         if run.moves > moves {
@@ -113,7 +115,7 @@ fn unfinished(moves: u32) -> Unreached {
     Unreached {
         name: "rebalance".to_owned(),
         obstacle: Obstacle::TimedOut,
-        message: format!("the rebalancing is still in progress, with {moves} moves started"),
+        message: format!("rebalancing is still in progress; {moves} moves started"),
         next: "skein events".to_owned(),
     }
 }

@@ -7,7 +7,7 @@ use skein_proto::v1::{RecoveryAction, RecoveryFinding};
 
 use crate::{app::App, failure::Failure};
 
-const NOT_OPEN: &str = "No recovery is open: the masters work as usual.";
+const NOT_OPEN: &str = "No recovery is in progress: the masters are operating normally.";
 
 /// Finish a restore: adopt running containers and resume scheduling
 ///
@@ -57,9 +57,9 @@ async fn list(app: &App) -> Result<(), Failure> {
         app.terminal.note(NOT_OPEN);
         return Ok(());
     };
-    let backup = format!("The state is that of {}.", text::second(created));
+    let backup = format!("The restored state dates from {}.", text::second(created));
     let next = if recovery.findings.iter().any(|one| one.needs_discard) {
-        "Containers would be lost: follow the reasons above, then run skein recovery finish."
+        "Containers would be lost: resolve the issues listed above, then run skein recovery finish."
     } else {
         "next: skein recovery finish"
     };
@@ -79,7 +79,7 @@ async fn finish(app: &App, discard: bool) -> Result<(), Failure> {
     }
     let count = |action| findings.iter().filter(|one: &&RecoveryFinding| one.action() == action).count();
     app.report(&format!(
-        "The recovery is finished: {} adopted, {} removed, {} started again.\n",
+        "Recovery finished: {} adopted, {} removed, {} started again.\n",
         text::count(count(RecoveryAction::Adopt), "instance"),
         count(RecoveryAction::Remove),
         count(RecoveryAction::Start),

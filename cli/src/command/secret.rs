@@ -105,7 +105,7 @@ pub async fn typed(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec
     let hidden =
         if is_standard_input { hidden::Typing::begin().map_err(|error| wrong(&error))? } else { None };
     if hidden.is_some() {
-        app.terminal.say(&format!("{what}, not shown; end it with Enter and Ctrl-D:"));
+        app.terminal.say(&format!("{what} (input is hidden; finish with Enter and Ctrl-D):"));
     }
     let (folder, path) = (app.folder.clone(), file.to_owned());
     // On another thread, so that Ctrl-C can end the command.

@@ -132,7 +132,7 @@ fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let (name, replicas) = text.rsplit_once('=').ok_or("expected SERVICE=REPLICAS, such as web=5")?;
     let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a number of replicas"))?;
     if name.is_empty() {
-        Err("the name of the service is missing".to_owned())
+        Err("the service name is missing".to_owned())
     } else {
         Ok((name.to_owned(), replicas))
     }

@@ -90,8 +90,8 @@ async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
     let own_pin = || app.api.masters.access().pin().map(|pin| pin.to_string()).unwrap_or_default();
     let pin = if created.cluster_pin.is_empty() { own_pin() } else { created.cluster_pin.clone() };
     app.terminal.note(&format!(
-        "a token for calls, shown only now; skein takes it from SKEIN_TOKEN, with SKEIN_MASTERS={} and \
-         SKEIN_CLUSTER_PIN={pin}",
+        "this API token is shown only once; to use it with skein, set SKEIN_TOKEN, along with SKEIN_MASTERS={} \
+         and SKEIN_CLUSTER_PIN={pin}",
         addresses(app, &created),
     ));
     Ok(app.terminal.print_line(&created.token)?)
@@ -111,7 +111,7 @@ pub fn print_new(
         return app.print_one(created);
     }
     let end = created.info.as_ref().and_then(|info| text::instant(info.expires_at.as_ref()));
-    let end = end.map(|end: Timestamp| format!(", until {}", text::second(end))).unwrap_or_default();
+    let end = end.map(|end: Timestamp| format!(", valid until {}", text::second(end))).unwrap_or_default();
     app.terminal.note(&format!("{about}{end}:"));
     let token = format!("{}@{}", created.token, addresses(app, created));
     Ok(app.terminal.print_line(&command(&token))?)

@@ -125,7 +125,7 @@ impl Daemon<'_> {
     /// Returns the last line of the daemon's log, which explains why it exited.
     fn last_words(&self) -> String {
         let log = fs::read_to_string(self.log_file()).unwrap_or_default();
-        log.lines().last().unwrap_or("it ended without a message").to_owned()
+        log.lines().last().unwrap_or("it exited without a message").to_owned()
     }
 
     async fn stop(&self) -> Result<bool, Failure> {
@@ -156,7 +156,7 @@ fn folder(given: Option<&PathBuf>, environment: &BTreeMap<String, String>) -> Re
     let folder = given
         .cloned()
         .or_else(|| Some(state?.join("skein")))
-        .ok_or_else(|| Failure::Usage("HOME is not set\nnext: skein up --data-dir FOLDER".to_owned()))?;
+        .ok_or_else(|| Failure::Usage("HOME is not set\nnext: skein up --data-dir DIR".to_owned()))?;
     std::path::absolute(&folder).map_err(|error| in_folder(&folder, &error))
 }
 
@@ -173,9 +173,9 @@ fn lock(folder: &Path) -> Result<File, Failure> {
     let lock = create().map_err(|error| in_folder(folder, &error))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
-        Err(_) => {
-            Err(Failure::Usage("another skein up starts this cluster now\nnext: wait for it".to_owned()))
-        }
+        Err(_) => Err(Failure::Usage(
+            "another skein up is already starting this cluster\nnext: wait for it to finish".to_owned(),
+        )),
     }
 }
 
@@ -189,8 +189,8 @@ fn own_address(args: &UpArgs, folder: &Path, is_fixed: bool) -> Result<SocketAdd
     let address = SocketAddr::new(ip, port);
     if let Some(known) = known.filter(|known| is_fixed && *known != address) {
         return Err(Failure::Usage(format!(
-            "this machine's cluster knows it as {known}, not as {address}\n\
-             next: skein up without --address and --port, or with another --data-dir"
+            "this machine is registered in its cluster as {known}, not as {address}\n\
+             next: run skein up without --address and --port, or with another --data-dir"
         )));
     }
     fs::write(&file, address.to_string()).map_err(|error| in_folder(&file, &error))?;
@@ -211,15 +211,15 @@ fn role(joins: bool, folder: &Path) -> Result<Role, Failure> {
     let joining = folder.join(JOINING);
     match (joins, has_master) {
         (true, true) => Err(Failure::Usage(format!(
-            "this machine has a cluster of its own, with its data in {}\n\
-             next: skein down, then repeat the command with another --data-dir",
+            "this machine already has its own cluster, with data in {}\n\
+             next: run skein down, then retry with another --data-dir",
             folder.display()
         ))),
         (true, false) => Ok(Role::Node),
         (false, false) if folder.join(MEMBERSHIP).exists() => Ok(Role::Node),
         (false, false) if joining.exists() => Err(Failure::Usage(format!(
             "this machine has not joined its cluster yet\n\
-             next: repeat skein up --join, or delete {} to begin a cluster here",
+             next: retry skein up --join, or delete {} to create a cluster here",
             joining.display()
         ))),
         (false, _) => Ok(Role::Master),
@@ -243,7 +243,9 @@ pub async fn up(
     let local = format!("unix:{}", socket.display());
     if args.join.is_some() {
         if agent.running().is_some() {
-            return Err(Failure::Usage("an agent runs here already\nnext: skein down".to_owned()));
+            return Err(Failure::Usage(
+                "an agent is already running on this machine\nnext: skein down".to_owned(),
+            ));
         }
         fs::write(folder.join(JOINING), "").map_err(|error| in_folder(&folder, &error))?;
     }
@@ -266,7 +268,7 @@ pub async fn up(
         agent.start(&agent_arguments(address.ip(), &folder, join))?;
     }
     if role == Role::Node {
-        return Ok(terminal.print_line("this machine is a node: skein node ls shows it in its cluster")?);
+        return Ok(terminal.print_line("this machine has joined the cluster as a node: see skein node ls")?);
     }
     let api =
         Api::new(Masters::new(vec![local.clone()], Access::default(), READY_WITHIN, Box::new(|_| {})), false);
@@ -275,7 +277,7 @@ pub async fn up(
     let mut contexts = contexts::load(&path)?;
     contexts.log_in(Some(CONTEXT), Context { masters: vec![local], ..Context::default() });
     contexts::save(&path, &contexts)?;
-    terminal.print_line(&format!("a cluster runs on this machine; its API is at {address}"))?;
+    terminal.print_line(&format!("a cluster is running on this machine; its API is at {address}"))?;
     terminal.note("next: skein stack deploy -c compose.yaml NAME, or skein down");
     Ok(())
 }
@@ -354,7 +356,7 @@ pub async fn down(
         stopped |= Daemon { program, folder: &folder }.stop().await?;
     }
     let said =
-        if stopped { "stopped; containers keep running" } else { "nothing runs that skein up has started" };
+        if stopped { "stopped; containers keep running" } else { "nothing started by skein up is running" };
     Ok(terminal.print_line(said)?)
 }
 

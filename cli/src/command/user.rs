@@ -158,7 +158,7 @@ async fn print_login(app: &App, name: &str, valid_for: Option<Duration>) -> Resu
         ..Default::default()
     };
     let created = app.api.create_token(request).await?;
-    print_new(app, &created, &format!("{name} logs in with this command, which works once"), |token| {
+    print_new(app, &created, &format!("{name} can log in with this single-use command"), |token| {
         format!("skein login {token}")
     })
 }

@@ -169,7 +169,8 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     listed.volumes.retain(|volume| node.is_none_or(|node| volume.node == node));
     app.print_list(&listed.volumes)?;
     for unreached in listed.unreached.iter().filter(|one| node.is_none_or(|node| one.node == node)) {
-        app.terminal.say(&format!("The volumes of {} are missing: it {}.", unreached.node, unreached.reason));
+        app.terminal
+            .say(&format!("The volumes of {} are not listed: it {}.", unreached.node, unreached.reason));
     }
     Ok(())
 }
@@ -204,7 +205,7 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
     let (new_name, while_used) = (args.new_name, args.while_used);
     let request = CopyVolumeRequest { node, name, to_node, new_name, while_used };
     let mut answers = app.api.copy_volume(request).await?;
-    app.on_interrupt(format!("the copy goes on; next: {look}"));
+    app.on_interrupt(format!("the copy continues in the background; next: {look}"));
     let mut meter = Meter::new(&app.terminal);
     while let Some(answer) = answers.message().await? {
         match answer.news {
@@ -214,7 +215,8 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
                 meter.clear();
                 if !not_deleted.is_empty() {
                     app.terminal.say(&format!(
-                        "What was saved for the copy stays in the repository until old backups are deleted: {not_deleted}"
+                        "The data saved for the copy remains in the repository until old backups are deleted: \
+                         {not_deleted}"
                     ));
                 }
                 let volume = volume.unwrap_or_default();
@@ -224,12 +226,12 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
             None => {}
         }
     }
-    Err(ended_early(&format!("{look}; if the volume is missing, repeat the command")))
+    Err(ended_early(&format!("{look}; if the volume is missing, retry the command")))
 }
 
 async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
     let mut answers = app.api.back_up_volumes(target).await?;
-    app.on_interrupt(format!("the backup goes on; next: skein volume backups {target}"));
+    app.on_interrupt(format!("the backup continues in the background; next: skein volume backups {target}"));
     let (mut meter, mut failures, mut count) = (Meter::new(&app.terminal), Vec::new(), 0);
     while let Some(answer) = answers.message().await? {
         let name = format!("{} on {}", answer.replica, answer.node);
@@ -239,8 +241,7 @@ async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
                 count += 1;
                 meter.clear();
                 let (size, added) = (text::bytes(backup.size_bytes), text::bytes(backup.added_bytes));
-                let sentence =
-                    format!("{name} backed up: {size}, {added} of them new, as {}", short_id(&backup));
+                let sentence = format!("{name} backed up: {size} ({added} new) as {}", short_id(&backup));
                 app.print_done(&backup, &sentence)?;
             }
             Some(BackupNews::Error(error)) => {
@@ -266,20 +267,24 @@ async fn restore(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     let (to, backup) = (text(&args.to), text(&args.backup));
     let mut answers = app.api.restore_volumes(&args.replica, &to, args.at, &backup).await?;
-    app.on_interrupt(format!("the restore goes on; next: skein explain instance {}", args.replica));
+    app.on_interrupt(format!(
+        "the restore continues in the background; next: skein explain instance {}",
+        args.replica
+    ));
     let mut meter = Meter::new(&app.terminal);
     while let Some(answer) = answers.message().await? {
         match answer.news {
             Some(RestoreNews::Backup(backup)) => {
                 let at = text::instant(backup.created_at.as_ref()).map(text::second).unwrap_or_default();
                 let name = replica(&backup);
-                app.terminal.note(&format!("{name} gets its backup {} of {at}", short_id(&backup)));
+                app.terminal
+                    .note(&format!("restoring {name} from backup {} taken at {at}", short_id(&backup)));
             }
             Some(RestoreNews::Progress(progress)) => meter.show(&args.replica, &progress),
             Some(RestoreNews::Restored(restored)) => {
                 meter.clear();
                 for volume in &restored.moved_aside {
-                    app.terminal.note(&format!("What was replaced is in volume {volume}."));
+                    app.terminal.note(&format!("The replaced data is in volume {volume}."));
                 }
                 return app.report(&format!("{} restored on {}\n", args.replica, restored.node));
             }
@@ -290,7 +295,7 @@ async fn restore(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
 }
 
 fn ended_early(next: &str) -> Failure {
-    Failure::Failed(format!("the masters did not tell the end, because another one leads now\nnext: {next}"))
+    Failure::Failed(format!("the result is unknown because the leader changed\nnext: {next}"))
 }
 
 /// Shows a task's progress: as one updating line on a terminal, and otherwise as one line per 10%.

@@ -159,7 +159,7 @@ fn every_mode_has_its_words() {
 #[test]
 fn other_objects_are_refused_by_number() {
     let container = json!({ "Id": "f00", "Config": { "Image": "a" } });
-    assert_eq!(stacks(&[web(), container]).unwrap_err(), "object 2 is not a service or config of a Swarm");
+    assert_eq!(stacks(&[web(), container]).unwrap_err(), "object 2 is not a Swarm service or config");
     let network = json!({ "Name": "ingress", "Scope": "swarm" });
     assert_eq!(stacks(&[web(), network]).unwrap().len(), 1);
 }

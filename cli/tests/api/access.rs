@@ -92,7 +92,7 @@ async fn other_connections_say_what_is_wrong() {
     }
     // The login belongs to another cluster, or the master encrypts nothing. Neither receives the token.
     let token = TokenText::generate(Purpose::Login, Digest([7; 32]));
-    for (master, said) in [(&a, "belongs to another cluster"), (&plain, "does not encrypt")] {
+    for (master, said) in [(&a, "belongs to a different cluster"), (&plain, "does not encrypt")] {
         let ended =
             skein_at_home(folder.path(), master, &format!("login {token}@{master} --timeout 1s")).await;
         assert_eq!(ended.code, 69, "{}", ended.err);
@@ -106,7 +106,7 @@ async fn the_socket_of_a_master_needs_no_login() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let socket = serve_socket("a", &world, folder.path());
     let ended = skein(&[&socket], "whoami").await;
-    assert_eq!((ended.code, ended.out.as_str()), (0, "you may do everything\n"), "{}", ended.err);
+    assert_eq!((ended.code, ended.out.as_str()), (0, "you have full access\n"), "{}", ended.err);
 }
 
 /// Root reaches the master of this machine without a login, but not the others. They are not reported as failed.
@@ -128,9 +128,11 @@ async fn masters_that_need_a_login_do_not_count_as_failed() {
     };
     let ended = skein(&[&socket], "cluster status").await;
     assert_eq!(ended.code, 0, "{}", ended.err);
-    for said in
-        ["1 of 2 voters asked; log in with skein login", "unknown", "it answers only after skein login"]
-    {
+    for said in [
+        "1 of 2 voters queried; log in with skein login",
+        "unknown",
+        "authentication required: run skein login",
+    ] {
         assert!(ended.out.contains(said), "{said}: {}", ended.out);
     }
 }
@@ -143,14 +145,14 @@ async fn new_tokens_come_with_the_command_that_uses_them() {
         (
             "user add anna --role admin",
             "skein login skl_1@m1:7070,m2:7070\n",
-            "anna added: admin\nanna logs in with this command, which works once, until 1970-01-02T00:00:00Z:\n",
+            "anna added: admin\nanna can log in with this single-use command, valid until 1970-01-02T00:00:00Z:\n",
         ),
         ("user add anna --role deployer --stack shop", "anna is now deployer of shop\n", ""),
         ("user login anna -q", "skein login skl_1@m1:7070,m2:7070\n", ""),
         (
             "token create anna --valid-for 30d",
             "skt_1\n",
-            "a token for calls, shown only now; skein takes it from SKEIN_TOKEN, with SKEIN_MASTERS=m1:7070,m2:7070 and \
+            "this API token is shown only once; to use it with skein, set SKEIN_TOKEN, along with SKEIN_MASTERS=m1:7070,m2:7070 and \
              SKEIN_CLUSTER_PIN=0707\n",
         ),
         ("token create anna -o name", "skt_1\n", ""),

@@ -33,7 +33,7 @@ async fn a_folder_is_copied_into_a_container_and_out_of_it() {
         ("cp web:/missing out", 1, "skein: no such file"),
         ("cp missing web:/srv", 1, "missing: No such file"),
         ("cp web:/srv none/out/", 1, "No such file"),
-        ("cp site out", 64, "one of both must be in a container"),
+        ("cp site out", 64, "either the source or the destination must be in a container"),
         ("cp web:/srv db:/srv", 64, "copying between containers is not supported"),
     ] {
         let ended = copy(line).await;

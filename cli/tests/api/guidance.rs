@@ -64,8 +64,8 @@ async fn the_last_node_is_removed_with_force() {
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "node rm n1").await;
     assert_eq!(ended.code, 1);
-    assert!(ended.err.contains("next: skein node ls, which says why"), "{}", ended.err);
-    assert!(ended.err.contains("repeat the command with --force"), "{}", ended.err);
+    assert!(ended.err.contains("next: skein node ls shows why"), "{}", ended.err);
+    assert!(ended.err.contains("retry the command with --force"), "{}", ended.err);
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn a_master_without_a_cluster_says_so_at_once() {
     let a = serve("m1", &world).await;
     let ended = skein(&[&a], "service ls --timeout 60s").await;
     assert_eq!(ended.code, 1);
-    assert!(ended.err.contains("belongs to no cluster yet"), "{}", ended.err);
+    assert!(ended.err.contains("does not belong to a cluster yet"), "{}", ended.err);
     assert!(ended.err.contains("--initial-masters m1=HOST:PORT"), "{}", ended.err);
     assert!(ended.err.contains("cluster add-master m1 --api-address"), "{}", ended.err);
     // A master that belongs to a cluster may still answer.

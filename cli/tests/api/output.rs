@@ -109,7 +109,7 @@ async fn the_cluster_is_asked_member_by_member() {
     let ended = skein(&[&a], "cluster status").await;
     assert_eq!(
         ended.out.replace(&a, "ADDRESS-OF-M1"),
-        "cluster 0123456789abc   leader m1   term 4   1 of 2 voters take part: no quorum, so nothing can be changed\n\n\
+        "cluster 0123456789abc   leader m1   term 4   1 of 2 voters available: no quorum, so nothing can be changed\n\n\
          NAME  ROLE   STATE        TERM  APPLIED  API              VERSION  MESSAGE\n\
          m1    voter  leader       4     17       ADDRESS-OF-M1  0.1.0\n\
          m2    voter  unreachable                 127.0.0.1:1               Connection refused (os error 111)\n"

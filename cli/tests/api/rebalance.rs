@@ -33,14 +33,14 @@ async fn moves_are_shown_and_waited_for() {
     for part in ["web.3", "n1", "n4", "100 %", "start first", "spread over node: 2 here, 0 there"] {
         assert!(ended.out.contains(part), "{part}: {}", ended.out);
     }
-    assert_eq!(ended.err, "the rebalancing is complete\n");
+    assert_eq!(ended.err, "rebalancing is complete\n");
     assert_eq!(world.lock().unwrap().keys("rebalance"), ["true ", "false web"]);
 
     world.lock().unwrap().config.rebalance = Some(run);
     let ended = skein(&[&a], "rebalance --wait-timeout 1ms").await;
     assert_eq!(ended.code, 2, "{}", ended.err);
     let ended = skein(&[&a], "rebalance --stop").await;
-    assert_eq!((ended.code, ended.out.as_str()), (0, "stopped; moves in progress are finished\n"));
+    assert_eq!((ended.code, ended.out.as_str()), (0, "stopped; moves in progress will finish\n"));
 }
 
 #[tokio::test]

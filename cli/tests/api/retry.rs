@@ -58,9 +58,9 @@ async fn a_master_that_is_away_is_passed_over() {
 async fn nobody_there() {
     let ended = skein(&["127.0.0.1:1", "127.0.0.1:2"], "node ls --timeout 2s").await;
     assert_eq!((ended.code, ended.out.as_str()), (69, ""));
-    let expected = "skein: no master can be reached\n  127.0.0.1:1: Connection refused (os error 111)\n  \
+    let expected = "skein: no master is reachable\n  127.0.0.1:1: Connection refused (os error 111)\n  \
                     127.0.0.1:2: Connection refused (os error 111)\n\
-                    next: name your masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein context --help\n";
+                    next: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein context --help\n";
     // After a second the command reports that it is still waiting.
     assert!(ended.err.ends_with(expected), "{}", ended.err);
 }
@@ -77,7 +77,7 @@ async fn no_leader_until_the_time_is_over() {
         "; the last error was {a}: no leader\nnext: skein cluster status, or add --stale to read from a master that has no leader\n"
     );
     assert!(
-        ended.err.contains("no master could answer within ") && ended.err.ends_with(&expected),
+        ended.err.contains("no master could handle the request within ") && ended.err.ends_with(&expected),
         "{}",
         ended.err
     );
@@ -91,7 +91,7 @@ async fn an_unknown_outcome_is_said_so() {
     world.lock().unwrap().refusals.insert("scale_service", refusals.collect());
     let ended = skein(&[&a], "service scale web=3 --timeout 2s").await;
     assert_eq!(ended.code, 1);
-    assert!(ended.err.contains("the change may have been made"), "{}", ended.err);
+    assert!(ended.err.contains("the change may have been applied"), "{}", ended.err);
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn a_change_of_the_masters_is_continued_after_any_loss() {
     let lost = [Status::unavailable("lost"), status(Code::Unavailable, "NO_LEADER", "no leader")];
     world.lock().unwrap().refusals.insert("add_master", VecDeque::from(lost));
     let ended = skein(&[&a], "cluster add-master m4 --api-address h:1 --cluster-address h:2").await;
-    assert_eq!((ended.code, ended.out.as_str()), (0, "m4 is a member and votes\n"));
+    assert_eq!((ended.code, ended.out.as_str()), (0, "m4 is now a voting member\n"));
     assert_eq!(world.lock().unwrap().keys("add_master").len(), 3);
 }
 
@@ -128,12 +128,12 @@ async fn refusals_name_the_reason_and_the_next_command() {
         (
             "service scale web=3",
             Some(status(Code::Aborted, "STALE_ETAG", "changed since")),
-            "skein: changed since (STALE_ETAG)\nnext: look at the present state, then repeat the command\n",
+            "skein: changed since (STALE_ETAG)\nnext: check the current state, then retry the command\n",
         ),
         (
             "service scale web=3",
             Some(fake::violations(&[("replicas", "too many"), ("etag", "is no etag")])),
-            "skein: 2 fields are wrong\n  replicas: too many\n  etag: is no etag\n",
+            "skein: 2 fields are invalid\n  replicas: too many\n  etag: is no etag\n",
         ),
         ("node inspect n9", None, "skein: there is no node n9 (NOT_FOUND)\nnext: skein node ls\n"),
     ] {

@@ -151,7 +151,7 @@ async fn a_cluster_that_takes_no_secrets_says_so_before_anything_changes() {
     write(folder.path(), &WITH_SECRET.replace(", secrets: [password]", ""), "hunter1");
     let ended = run(folder.path(), &a, apply).await;
     let warning =
-        "warning: secret shop_password is not created: secrets need a cluster key: skein cluster secure";
+        "warning: secret shop_password was not created: secrets need a cluster key: skein cluster secure";
     assert!(ended.code == 0 && ended.err.contains(warning), "no service uses it: {ended:?}");
     assert_eq!(world.lock().unwrap().keys("apply_service").len(), 2);
 }

@@ -68,7 +68,7 @@ async fn firings_are_compared_with_the_windows_of_their_series() {
     let line = "alert --rules @rules.yaml --series @series.csv --windows @windows.json";
     let ended = simulate(&folder, line).await;
     assert!(ended.out.starts_with("High: fired 1 time(s), precision 100 % (1 of 1)"), "{ended:?}");
-    assert!(ended.err.contains("@series.csv:5: the total in the last row is left out"), "{ended:?}");
+    assert!(ended.err.contains("@series.csv:5: the total in the last row is ignored"), "{ended:?}");
     let other = figures(&simulate(&folder, &format!("{line} --name other.csv --json")).await);
     assert_eq!(other[0]["precision"], 0.0);
     let unknown = simulate(&folder, &format!("{line} --name x --quiet")).await;

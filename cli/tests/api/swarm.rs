@@ -71,7 +71,7 @@ async fn a_restart_is_not_repeated_by_the_file() {
     let ended = skein(&[&a], "service update --force --with-registry-auth --detach=true shop_web").await;
     assert_eq!(
         ended.err,
-        "--with-registry-auth has no effect: nodes use the login in secret registry.HOST, or their own docker login\n"
+        "--with-registry-auth has no effect: nodes use the credentials in secret registry.HOST, or their own docker login\n"
     );
     assert!(label("shop_web") > restarted, "once more");
 }
@@ -84,7 +84,7 @@ async fn variables_of_dotenv_are_named() {
     std::fs::write(folder.path().join(".env"), "TAG=1.27\nUNUSED=1\n").unwrap();
     std::fs::write(folder.path().join("compose.yaml"), "services: { web: { image: 'nginx:$TAG' } }").unwrap();
     let ended = run_in(folder.path(), &a, "stack deploy -c compose.yaml --detach shop").await;
-    assert!(ended.err.starts_with("TAG taken from "), "{}", ended.err);
+    assert!(ended.err.starts_with("TAG read from "), "{}", ended.err);
     assert!(ended.err.ends_with(".env, which docker stack deploy does not read\n"), "{}", ended.err);
     assert_eq!(ended.err.lines().count(), 1);
 }

@@ -148,7 +148,7 @@ async fn volumes_are_listed_and_found_by_name_and_node() {
         rows,
         [vec!["data", "n1", "2K", "db.1", "none"], vec!["data", "n2", "2K"], vec!["logs", "n2", "2K"]]
     );
-    assert_eq!(ended.err, "The volumes of n3 are missing: it is not connected.\n");
+    assert_eq!(ended.err, "The volumes of n3 are not listed: it is not connected.\n");
     let ended = skein(&[&a], "volume rm data").await;
     assert_eq!((ended.code, ended.err.contains("choose one with --node: n1, n2")), (64, true), "{ended:?}");
     let ended = skein(&[&a], "volume rm log").await;
@@ -172,7 +172,7 @@ async fn a_copy_shows_both_halves_and_what_was_copied_where() {
     let ended = skein(&[&a], "volume copy data new --node n1 --while-used -o json").await;
     let copied: serde_json::Value = serde_json::from_str(&ended.out).unwrap();
     assert_eq!((copied["name"].as_str(), copied["node"].as_str()), (Some("new"), Some("n1")), "{copied}");
-    assert!(ended.err.contains("stays in the repository until old backups are deleted: n1: disk full"));
+    assert!(ended.err.contains("remains in the repository until old backups are deleted: n1: disk full"));
     let ended = skein(&[&a], "volume copy logs lost").await;
     assert_eq!((ended.code, ended.err.contains("next: skein volume ls --node n2;")), (1, true), "{ended:?}");
     let calls = world.lock().unwrap();
@@ -188,7 +188,7 @@ async fn a_backup_shows_its_progress_and_every_failure() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "volume backup db.1").await;
-    assert_eq!(ended.out, "db.1 on n1 backed up: 2G, 5M of them new, as 4f1c2a9b\n");
+    assert_eq!(ended.out, "db.1 on n1 backed up: 2G (5M new) as 4f1c2a9b\n");
     assert_eq!((ended.code, ended.err.as_str()), (0, "db.1 on n1: 512M of 2G, 128M/s, 12s left\n"));
     let ended = skein(&[&a], "volume backup db -q").await;
     let expected = "db.2 was not backed up: n1: disk full\nskein: 1 of 2 backups failed\n";
@@ -204,7 +204,8 @@ async fn a_restore_takes_a_time_or_an_id() {
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "volume restore db.1 --to n3 --at 2026-01-31T12:00:00Z").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "db.1 restored on n3\n"));
-    let expected = "db.1 gets its backup 4f1c2a9b of 2023-11-14T22:13:20Z\nWhat was replaced is in volume data.before.\n";
+    let expected = "restoring db.1 from backup 4f1c2a9b taken at 2023-11-14T22:13:20Z\n\
+        The replaced data is in volume data.before.\n";
     assert_eq!(ended.err, expected);
     let ended = skein(&[&a], "volume restore db.1 --backup 4f1c").await;
     assert_eq!((ended.code, ended.err.contains("next: skein events --subject db.1")), (1, true), "{ended:?}");

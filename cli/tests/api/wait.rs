@@ -143,7 +143,10 @@ async fn ctrl_c_leaves_with_a_hint() {
     let ended = skein_in(folder, &[&a], "service scale web=3", async { interrupted.await.unwrap() }).await;
     assert_eq!(ended.code, 2);
     assert!(
-        ended.err.ends_with("no longer waiting; the cluster continues\nnext: skein service ps web --watch\n"),
+        ended.err.ends_with(
+            "no longer waiting; the operation continues in the background\n\
+            next: skein service ps web --watch\n"
+        ),
         "{}",
         ended.err
     );
@@ -194,7 +197,7 @@ async fn applying_prunes_only_when_asked() {
     );
     assert_eq!(
         ended.err,
-        "shop_web: the file sets the number of instances from 1 to 0\nshop_web 0/0 ready\nshop_new 0/0 ready\n"
+        "shop_web: the file changes the number of instances from 1 to 0\nshop_web 0/0 ready\nshop_new 0/0 ready\n"
     );
     let ended = run("stack deploy -c compose.yaml shop --prune -o name").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "shop_web\nshop_new\nshop_old\n"), "{}", ended.err);
@@ -343,9 +346,10 @@ async fn a_drain_says_why_instances_stay() {
     }
     let ended = skein(&[&a], "node drain n1 --wait-timeout 1s").await;
     assert_eq!(ended.code, 2);
-    let said = "n1 draining (1 left: web.1); web.2 waits: 1 node: 1 drained\n";
+    let said = "n1 draining (1 left: web.1); web.2 is waiting: 1 node: 1 drained\n";
     assert!(ended.err.starts_with(said), "{}", ended.err);
-    let said = format!("skein: timed out: {said}next: skein node drain n1 --force stops what is left");
+    let said =
+        format!("skein: timed out: {said}next: skein node drain n1 --force stops the remaining instances");
     assert!(ended.err.contains(&said), "{}", ended.err);
 }
 

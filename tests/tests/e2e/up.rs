@@ -48,6 +48,9 @@ async fn one_command_starts_a_secured_cluster_and_another_one_stops_it() -> Resu
     ensure!(nodes.contains("ready"), "{nodes}");
     ensure!(skein(home.path(), &["cluster", "secure"])?.contains("only encrypted"), "it is secured");
     ensure!(skein(home.path(), &["down"])?.contains("stopped"), "both processes ran");
-    ensure!(skein(home.path(), &["down"])?.contains("nothing runs"), "both processes have ended");
+    ensure!(
+        skein(home.path(), &["down"])?.contains("nothing started by skein up is running"),
+        "both processes have ended"
+    );
     Ok(())
 }

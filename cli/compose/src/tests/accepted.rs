@@ -20,7 +20,7 @@ fn each_is_accepted_with_a_warning() {
     for (body, expected) in [
         (
             "deploy: { rollback_config: { failure_action: rollback } }",
-            "4:50: warning: services.web.deploy.rollback_config.failure_action: a rollback that fails is not rolled back \
+            "4:50: warning: services.web.deploy.rollback_config.failure_action: a failed rollback is not rolled back \
              again: it pauses, as in Swarm",
         ),
         (
@@ -29,28 +29,29 @@ fn each_is_accepted_with_a_warning() {
         ),
         (
             "depends_on: [web]",
-            "4:17: warning: services.web.depends_on: web -> web is a circle, in which each waits for the other: web is ignored \
-             here",
+            "4:17: warning: services.web.depends_on: dependency cycle: web -> web; the dependency on web is \
+             ignored",
         ),
         (
             "healthcheck: { test: [CMD-SHELL, curl, -f, localhost] }",
-            "4:26: warning: services.web.healthcheck.test: the shell runs only \"curl\", as with Docker, and takes the rest for \
-             $0, $1 and so on: write one text",
+            "4:26: warning: services.web.healthcheck.test: the shell runs only \"curl\", as in Docker, and treats the rest as \
+             $0, $1 and so on: use a single string",
         ),
         (
             "command: 'if [ $? = 1 ]; then echo $TAG; fi'",
-            "4:14: warning: services.web.command: a $ that begins no variable is left out, as docker stack deploy does: write \
+            "4:14: warning: services.web.command: a $ that does not start a variable is dropped, as in docker stack deploy: write \
              $$ to keep it",
         ),
         (
             "command: echo nginx:$TAG-alpine",
-            "4:14: warning: services.web.command: docker stack deploy takes what follows $TAG for its default; here it is text: \
+            "4:14: warning: services.web.command: docker stack deploy treats what follows $TAG as its default value, \
+             but Skein treats it as literal text: \
              write ${TAG}",
         ),
         (
             "environment: [GONE]",
-            "4:19: warning: services.web.environment[0]: GONE has no value here and is not set in your shell: containers get no \
-             GONE, not even the image's",
+            "4:19: warning: services.web.environment[0]: GONE has no value here and is not set in your shell: GONE will be unset \
+             in containers, even if the image sets it",
         ),
         (
             "command: !mine [a]",
@@ -77,7 +78,7 @@ fn each_is_accepted_with_a_warning() {
     assert!(!found.contains("ports[2]"), "{found}");
     let two = format!("{}---\n[ what follows is not even read", web(""));
     assert!(
-        findings(&two).ends_with("a second document begins here: everything from this line on is ignored")
+        findings(&two).ends_with("a second document starts here: everything from this line on is ignored")
     );
 }
 
@@ -114,12 +115,15 @@ fn a_bad_line_of_dotenv_matters_only_to_those_who_need_the_file() {
     assert_eq!(read_dotenv(bad(), "command: $TAG"), "");
     assert_eq!(
         read_dotenv(bad(), "command: $COLOUR"),
-        "/srv/shop/.env:2:1: warning: the line is left out: \"(bad line)\" is not the name of a variable: write NAME=VALUE"
+        "/srv/shop/.env:2:1: warning: the line is skipped: \"(bad line)\" is not a valid variable name: use NAME=VALUE"
     );
     for (bytes, expected) in [
         (Err(io::ErrorKind::IsADirectory.into()), ""),
-        (Err(io::ErrorKind::PermissionDenied.into()), "no variable is taken from it: permission denied"),
-        (Ok(b"A=caf\xe9".to_vec()), "no variable is taken from it: line 1 is not UTF-8"),
+        (
+            Err(io::ErrorKind::PermissionDenied.into()),
+            "no variables are read from this file: permission denied",
+        ),
+        (Ok(b"A=caf\xe9".to_vec()), "no variables are read from this file: line 1 is not UTF-8"),
     ] {
         let found = read_dotenv(bytes, "command: ${A:-x}");
         assert_eq!(found.is_empty(), expected.is_empty(), "{found}");
@@ -132,9 +136,9 @@ fn an_image_must_be_one_that_an_engine_takes() {
     for (image, expected) in [
         (
             "shop/app:${TAGG}",
-            "\"shop/app:\" is not an image reference: the tag behind the colon is missing (the variable TAGG is not set)",
+            "\"shop/app:\" is not a valid image reference: the tag after the colon is missing (the variable TAGG is not set)",
         ),
-        ("Shop/App:1", "\"Shop/App:1\" is not an image reference: names have small letters only"),
+        ("Shop/App:1", "\"Shop/App:1\" is not a valid image reference: the name must be lowercase"),
     ] {
         let found = findings(&format!("services: {{ web: {{ image: '{image}' }} }}"));
         assert!(found.contains(expected), "{found}");
@@ -155,17 +159,18 @@ fn characters_that_cannot_be_seen_are_named() {
     for (text, expected) in [
         (
             "services:\n  web:\n    image:\u{a0}nginx\n    user: a\n",
-            "3:11: after image: stands a no-break space (U+00A0): write an ordinary space instead",
+            "3:11: image: is followed by a no-break space (U+00A0): replace it with a regular space",
         ),
         (
             "services:\n  web:\n    image:\u{a0}nginx\n",
-            "3:5: services.web: expected a map of keys and values: after image: stands a no-break space (U+00A0): write an ordinary space instead",
+            "3:5: services.web: expected a map of keys and values: image: is followed by a no-break space (U+00A0): \
+             replace it with a regular space",
         ),
         (
             "```yaml\nservices: {}\n```\n",
-            "1:1: this is the code fence of a Markdown text: remove the lines that begin with ```",
+            "1:1: this is a Markdown code fence: remove the lines that start with ```",
         ),
-        ("services:\n\tweb: {}\n", "2:1: a tab indents this line: YAML is indented with spaces"),
+        ("services:\n\tweb: {}\n", "2:1: this line is indented with a tab: YAML requires spaces"),
     ] {
         assert_eq!(findings(text), expected, "{text}");
     }

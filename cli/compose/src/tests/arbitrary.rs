@@ -11,12 +11,12 @@ fn no_billion_laughs() {
         let items = format!("*a{}, ", level - 1).repeat(10);
         text.push_str(&format!("a{level}: &a{level} [{items}]\n"));
     }
-    assert!(findings(&text).contains("more than 1000000 values"));
+    assert!(findings(&text).contains("exceeds the limit of 1000000 values"));
     let mut deep = "a0: &a0 [x]\n".to_owned();
     for level in 1..200 {
         deep.push_str(&format!("a{level}: &a{level} [*a{}]\n", level - 1));
     }
-    assert!(findings(&deep).contains("nested more than 64 deep"));
+    assert!(findings(&deep).contains("exceed the nesting limit of 64 levels"));
     assert!(!findings(&"[".repeat(5000)).is_empty());
     assert!(findings(&"#".repeat(yaml::MAX_BYTES + 1)).contains("the limit is 16 MiB"));
 }
@@ -30,7 +30,7 @@ fn a_long_text_cannot_be_repeated_without_end() {
     };
     assert_eq!(findings(&file(100)), "");
     let found = findings(&file(10_000));
-    assert!(found.contains("more than 32 MiB of text, which is the limit"), "{found}");
+    assert!(found.contains("exceeds the limit of 32 MiB of text"), "{found}");
     // Each nested anchor is stored once; without that, the size would double with every level.
     let nested = (0..30).map(|level| format!("&n{level} [")).collect::<String>() + &"]".repeat(30);
     assert_eq!(findings(&format!("x-a: {nested}\nservices: {{ a: {{ image: x }} }}\n")), "");

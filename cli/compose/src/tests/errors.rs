@@ -22,7 +22,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "x-skein: { spread: [zone] }",
-        "4:25: services.web.x-skein.spread[0]: \"zone\" does not divide the cluster: write node, node.pool or \
+        "4:25: services.web.x-skein.spread[0]: \"zone\" is not a topology key: use node, node.pool or \
              node.labels.NAME",
     ),
     (
@@ -39,7 +39,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "deploy: { update_config: { max_failure_ratio: 1.5 } }",
-        "4:51: services.web.deploy.update_config.max_failure_ratio: expected a part from 0 to 1, such as 0.25, found \
+        "4:51: services.web.deploy.update_config.max_failure_ratio: expected a fraction from 0 to 1, such as 0.25, found \
              \"1.5\"",
     ),
     (
@@ -49,15 +49,15 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     ("ulimits: { nofile: { soft: 1 } }", "4:24: services.web.ulimits.nofile: soft and hard are required"),
     ("extra_hosts: [db]", "4:19: services.web.extra_hosts[0]: \"db\" is not NAME:ADDRESS"),
-    ("dns: resolver", "4:10: services.web.dns: \"resolver\" is not an address"),
+    ("dns: resolver", "4:10: services.web.dns: \"resolver\" is not a valid address"),
     (
         "restart: sometimes",
         "4:14: services.web.restart: \"sometimes\" is not one of no, always, unless-stopped, on-failure[:N]",
     ),
-    ("image: other", "4:5: services.web.image: the key is given twice; the first is on line 3"),
+    ("image: other", "4:5: services.web.image: duplicate key; first defined on line 3"),
     ("command: [a, {b: c}]", "4:18: services.web.command[1]: expected text, found a map"),
-    ("command: echo 'open", "4:14: services.web.command: a quote or an escape is not closed"),
-    ("stop_grace_period: 10", "4:24: services.web.stop_grace_period: 10 has no unit: write for example 10s"),
+    ("command: echo 'open", "4:14: services.web.command: unterminated quote or escape sequence"),
+    ("stop_grace_period: 10", "4:24: services.web.stop_grace_period: 10 has no unit: add one, such as 10s"),
     (
         "deploy:\n  replicas: many",
         "5:17: services.web.deploy.replicas: expected a whole number from 0 to 4294967295, found \"many\"",
@@ -72,11 +72,11 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "x-skein: { job: { parallelism: 2 } }",
-        "4:21: services.web.x-skein.job: belongs to deploy.mode replicated-job or global-job",
+        "4:21: services.web.x-skein.job: applies only to deploy.mode replicated-job or global-job",
     ),
     (
         "deploy:\n  resources:\n    limits:\n      memory: lots",
-        "7:19: services.web.deploy.resources.limits.memory: \"lots\" is not a size: write for example 512M, \
+        "7:19: services.web.deploy.resources.limits.memory: \"lots\" is not a valid size: use a value such as 512M, \
              1.5G or a number of bytes",
     ),
     (
@@ -85,34 +85,34 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "deploy: { placement: { constraints: [node.colour == red] } }",
-        "4:42: services.web.deploy.placement.constraints[0]: \"node.colour\" is not a property of nodes: use \
+        "4:42: services.web.deploy.placement.constraints[0]: \"node.colour\" is not a node property: use \
              node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, node.pool or node.labels.NAME",
     ),
     (
         "deploy: { labels: { skein.stack: x } }",
         "4:23: services.web.deploy.labels: Skein sets the label skein.stack itself: remove it",
     ),
-    (
-        "ports: [{ published: 80 }]",
-        "4:13: services.web.ports[0]: target is required: the port in the container",
-    ),
+    ("ports: [{ published: 80 }]", "4:13: services.web.ports[0]: target is required: the container port"),
     (
         "volumes: ['dta:/data']",
-        "4:15: services.web.volumes[0]: the volume dta is not declared under the top-level volumes; write \
-             ./dta for a folder beside the file",
+        "4:15: services.web.volumes[0]: the volume dta is not declared under the top-level volumes; use \
+             ./dta for a directory next to the file",
     ),
-    ("volumes: ['/a:/b:nocopy']", "4:15: services.web.volumes[0]: an option of another kind of mount is set"),
+    (
+        "volumes: ['/a:/b:nocopy']",
+        "4:15: services.web.volumes[0]: an option for a different mount type is set",
+    ),
     (
         "volumes: ['/a:/b:swift']",
-        "4:15: services.web.volumes[0]: the option swift is not supported: use ro, rw, nocopy or a kind of propagation",
+        "4:15: services.web.volumes[0]: the option swift is not supported: use ro, rw, nocopy or a propagation mode",
     ),
     (
         "volumes: [{ type: tmpfs, target: /t, volume: { nocopy: true } }]",
-        "4:50: services.web.volumes[0].volume: options for type: volume, but the type is another",
+        "4:50: services.web.volumes[0].volume: these options apply only to type: volume",
     ),
     (
         "tmpfs: '/t:size=lots'",
-        "4:12: services.web.tmpfs: \"lots\" is not a size: write for example 512M, 1.5G or a number of bytes",
+        "4:12: services.web.tmpfs: \"lots\" is not a valid size: use a value such as 512M, 1.5G or a number of bytes",
     ),
     (
         "volumes: ['a:b:c:d']",
@@ -121,7 +121,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     (
         "healthcheck: { test: [curl, localhost] }",
         "4:26: services.web.healthcheck.test: expected [CMD, program, argument...], [CMD-SHELL, line], [NONE] \
-             or one line of text",
+             or a single string",
     ),
     ("pids_limit: 99999999", "4:17: services.web.pids_limit: 99999999 is not between 1 and 4194304"),
     (
@@ -131,7 +131,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ("user: ${USER_ID:?set it}", "4:11: services.web.user: the variable USER_ID must be set: set it"),
     (
         "command: costs 5$",
-        "4:14: services.web.command: the $ begins no variable such as ${NAME}: write $$ for a dollar sign",
+        "4:14: services.web.command: the $ does not start a variable such as ${NAME}: write $$ for a dollar sign",
     ),
     (
         "env_file: none.env",
@@ -139,7 +139,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "env_file: [bad.env]",
-        "/srv/shop/bad.env:2:1: \"B C\" is not the name of a variable: it has white space in it",
+        "/srv/shop/bad.env:2:1: \"B C\" is not a valid variable name: it contains whitespace",
     ),
     ("ports: ['80:1', '80:2']", "4:21: services.web.ports[1]: 80/tcp is published twice"),
     ("working_dir: app", "4:18: services.web.working_dir: \"app\" is not an absolute path"),
@@ -158,9 +158,9 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "depends_on: { web: { condition: service_completed_successfully } }",
-        "4:17: services.web.depends_on: web never completes, because it is no job: set its deploy.mode to \
-             replicated-job\n4:17: warning: services.web.depends_on: web -> web is a circle, in which each waits for the \
-             other: web is ignored here",
+        "4:17: services.web.depends_on: web never completes, because it is not a job: set its deploy.mode to \
+             replicated-job\n4:17: warning: services.web.depends_on: dependency cycle: web -> web; the dependency on web \
+             is ignored",
     ),
 ];
 
@@ -173,7 +173,7 @@ const ERRORS_OF_A_FILE: &[(&str, &str)] = &[
     ("- a\n", "1:1: expected a map of keys and values, found a list"),
     (
         "include: [x.yaml]\nservices: {web: {image: x}}",
-        "1:1: include: not supported: name every file with a -c of its own",
+        "1:1: include: not supported: pass each file with a separate -c",
     ),
 ];
 
@@ -190,18 +190,18 @@ fn errors_name_place_and_key() {
     }
     assert!(wrong.is_empty(), "\n{wrong}");
     assert_eq!(findings(""), " the file is empty");
-    assert_eq!(findings("name: x"), " the file has no services: write them under services:");
+    assert_eq!(findings("name: x"), " the file has no services: define them under services:");
 }
 
 #[test]
 fn text_that_is_no_yaml_is_refused() {
     for (text, expected) in [
-        ("a: &a [*a]", "names the value that it is a part of"),
+        ("a: &a [*a]", "refers to a value that contains it"),
         ("services: [unclosed", "not valid YAML"),
-        ("services:\n\tweb: x", "a tab indents this line"),
+        ("services:\n\tweb: x", "this line is indented with a tab"),
         ("services: *none", "not valid YAML"),
         ("services: {<<: 3}", "<< takes a map"),
-        ("? [a]\n: b", "a key must be text"),
+        ("? [a]\n: b", "a key must be a string"),
     ] {
         let found = findings(text);
         assert!(found.contains(expected), "{text}: {found}");
@@ -215,9 +215,9 @@ fn all_errors_at_once() {
         findings(text),
         "2:3: services.web: image is required\n\
          3:5: services.web.imag: unknown key; did you mean image?\n\
-         4:13: services.web.ports[0]: \"x\" is not a port: write a number from 1 to 65535\n\
-         6:12: services.db.image: \"a b\" is not an image reference: between slashes a name has small letters and digits, and \
-         single . or _, __ or - between them\n\
+         4:13: services.web.ports[0]: \"x\" is not a valid port: use a number from 1 to 65535\n\
+         6:12: services.db.image: \"a b\" is not a valid image reference: each path component must consist of \
+         lowercase letters and digits, separated by a single . or _, by __, or by -\n\
          7:25: services.db.deploy.replicas: expected a whole number from 0 to 4294967295, found \"-1\""
     );
 }
@@ -229,8 +229,8 @@ fn warnings_are_given_once_with_all_lines() {
                 default:\n  back: { driver: overlay }\n";
     assert_eq!(
         findings(text),
-        "4:5: warning: services.a.devices: ignored, as docker stack deploy does (also lines 8, 11)\n\
-         5:5: warning: services.a.build: ignored, as docker stack deploy does: build the image beforehand\n\
+        "4:5: warning: services.a.devices: ignored, as in docker stack deploy (also lines 8, 11)\n\
+         5:5: warning: services.a.build: ignored, as in docker stack deploy: build the image beforehand\n\
          14:1: warning: networks: ignored: all services share one flat network"
     );
 }

@@ -63,10 +63,7 @@ fn routes_are_read_with_their_certificates_and_ports() {
 #[test]
 fn what_is_wrong_with_a_route_is_said_at_its_place() {
     for (routes, expected) in [
-        (
-            "[{ host: a }]",
-            "5:25: services.web.x-skein.routes[0]: port is required: the port in the container",
-        ),
+        ("[{ host: a }]", "5:25: services.web.x-skein.routes[0]: port is required: the container port"),
         (
             "[{ port: 80, tls: nope }]",
             "5:42: services.web.x-skein.routes[0].tls: nope is not declared under the \

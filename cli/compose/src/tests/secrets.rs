@@ -93,10 +93,7 @@ fn wrong_declarations_are_named() {
         ("{ file: ./x }", "3:14: secrets.a.file: /srv/shop/x cannot be read: entity not found"),
         ("{ environment: NOT_SET }", "3:21: secrets.a.environment: the variable NOT_SET is not set"),
         ("{ environment: EMPTY }", "3:6: secrets.a: shop_a: a secret cannot be empty"),
-        (
-            "{ file: large }",
-            "3:6: secrets.a: shop_a: 512001 bytes are more than the limit of 512000 for a secret",
-        ),
+        ("{ file: large }", "3:6: secrets.a: shop_a: 512001 bytes exceed the limit of 512000 for a secret"),
         (
             "{ content: change-me }",
             "3:8: secrets.a.content: not supported, as in Docker: keep passwords out of the Compose file, and set file or \
@@ -108,16 +105,16 @@ fn wrong_declarations_are_named() {
         ),
         (
             "{ template_driver: golang, external: true }",
-            "3:8: secrets.a.template_driver: not supported: containers receive a secret unchanged; placeholders are filled in \
+            "3:8: secrets.a.template_driver: not supported: containers receive a secret unchanged; placeholders are expanded \
              only in configs",
         ),
         (
             "{ external: true, file: ./x }",
-            "3:30: secrets.a.file: an external secret exists already, so its content cannot be set here: remove this key",
+            "3:30: secrets.a.file: an external secret already exists, so its content cannot be set here: remove this key",
         ),
         (
             "{ environment: OUTSIDE, name: a/b }",
-            "3:6: secrets.a: a/b: \"a/b\" is not a name: letters, digits, `_`, `.`, `-`, at most 64, a letter or digit first",
+            "3:6: secrets.a: a/b: \"a/b\" is not a valid name: use at most 64 letters, digits, `_`, `.` or `-`, starting with a letter or digit",
         ),
     ] {
         // A wrong declaration causes no second error where the secret is mounted.
@@ -140,11 +137,11 @@ fn wrong_mounts_are_named() {
         ),
         (
             "secrets: [{ target: x }]",
-            "4:15: services.web.secrets[0]: source is required: a secret of the top-level secrets",
+            "4:15: services.web.secrets[0]: source is required: a secret declared under the top-level secrets",
         ),
         (
             "secrets: [db_password, { source: db_password, target: ../x }]",
-            "4:28: services.web.secrets[1]: \"/run/secrets/../x\" is not an absolute path of a file",
+            "4:28: services.web.secrets[1]: \"/run/secrets/../x\" is not an absolute file path",
         ),
         (
             "secrets: [{ source: db_password, mode: 99999 }]",

@@ -96,10 +96,13 @@ fn names_in_any_network_are_names_of_the_service() {
         findings(&file),
         "6:49: warning: services.web.networks.front.priority: ignored: all services share one flat network\n\
          7:1: warning: networks: ignored: all services share one flat network\n\
-         8:11: warning: networks.back.internal: ignored: all services share one flat network, and can connect to the outside\n\
+         8:11: warning: networks.back.internal: ignored: all services share one flat network and can make outbound connections\n\
          8:27: warning: networks.back.ipam: ignored: all services share one flat network"
     );
-    assert!(findings(&web("networks: { default: { aliases: [a b] } }")).contains("\"a b\" is not a name"));
+    assert!(
+        findings(&web("networks: { default: { aliases: [a b] } }"))
+            .contains("\"a b\" is not a valid DNS name")
+    );
 }
 
 #[test]
@@ -112,12 +115,12 @@ fn output_and_memory_are_the_engines() {
     assert_eq!((logging.driver.as_str(), logging.options["max-file"].as_str()), ("local", "5"));
     assert_eq!((container.oom_score_adj, container.pull), (-500, PullPolicy::Always));
     for (body, finding) in [
-        ("logging: { driver: none }", "warning: services.web.logging: skein logs will have nothing to show"),
+        ("logging: { driver: none }", "warning: services.web.logging: skein logs will show no output"),
         ("oom_score_adj: 2000", "services.web.oom_score_adj: 2000 is not between -1000 and 1000"),
         ("deploy: { endpoint_mode: vip }", ""),
         ("pull_policy: if_not_present", ""),
         ("pull_policy: daily", "services.web.pull_policy: "),
-        ("deploy: { endpoint_mode: dnsrr }", "tasks.NAME has the addresses of its nodes"),
+        ("deploy: { endpoint_mode: dnsrr }", "tasks.NAME resolves to the service's nodes"),
     ] {
         let found = findings(&web(body));
         assert!(found.contains(finding) && found.is_empty() == finding.is_empty(), "{body}: {found}");
@@ -136,7 +139,7 @@ fn waits_between_restarts_grow_as_asked() {
     );
     assert_eq!(
         findings(&web(&body("{ max_delay: 1s }"))),
-        "5:38: services.web.x-skein.restart.max_delay: less than delay"
+        "5:38: services.web.x-skein.restart.max_delay: must not be less than delay"
     );
 }
 
@@ -267,7 +270,7 @@ fn a_service_that_can_never_be_updated_causes_a_warning() {
     ] {
         let body = format!("deploy: {{ {deploy} }}\nx-skein: {{ disruption: {{ min_available: {least} }} }}");
         let found = findings(&web(&body));
-        assert_eq!(found.contains("updates and drains can replace none of them"), warns, "{body}: {found}");
+        assert_eq!(found.contains("updates and drains cannot replace any of them"), warns, "{body}: {found}");
     }
 }
 
@@ -288,7 +291,7 @@ fn services_come_behind_what_they_depend_on() {
                   depends_on: [b] }\n";
     assert_eq!(
         findings(circle),
-        "4:30: warning: services.c.depends_on: b -> c -> b is a circle, in which each waits for the other: b is ignored here"
+        "4:30: warning: services.c.depends_on: dependency cycle: b -> c -> b; the dependency on b is ignored"
     );
 }
 
@@ -331,7 +334,7 @@ fn probes_that_make_no_sense_are_named() {
     for (body, message) in [
         ("liveness: { interval: 1s }", "expected exactly one of http, tcp, grpc, exec"),
         ("liveness: { tcp: 80, http: 80 }", "expected exactly one of http, tcp, grpc, exec"),
-        ("liveness: { tcp: 0 }", "1 to 65535"),
+        ("liveness: { tcp: 0 }", "between 1 and 65535"),
         ("liveness: { http: { path: / } }", "port is required"),
         ("liveness: { tcp: 80, interval: 1ms }", "between 100ms and 86400s"),
         ("liveness: { tcp: 80, successes: 2 }", "only a readiness probe"),
@@ -376,7 +379,7 @@ fn a_job_has_a_schedule() {
     let spec = job(whole);
     assert_eq!((spec.schedule, spec.job.gang), (Some(schedule), true));
     for (extension, then) in [
-        ("schedule: 'x y'", "services.web.x-skein.schedule: \"x y\" is no cron line"),
+        ("schedule: 'x y'", "services.web.x-skein.schedule: \"x y\" is not a valid cron expression"),
         (
             "schedule: { cron: '@daily', time_zone: X }",
             "services.web.x-skein.schedule.time_zone: \"X\" is not a time zone",
@@ -394,7 +397,10 @@ fn a_job_has_a_schedule() {
         assert!(said.contains(then), "{extension}: {said}");
     }
     let no_job = findings("services:\n  web: { image: x, x-skein: { schedule: '@daily' } }\n");
-    assert!(no_job.contains("services.web.x-skein.schedule: a replicated service never ends"), "{no_job}");
+    assert!(
+        no_job.contains("services.web.x-skein.schedule: a replicated service never finishes"),
+        "{no_job}"
+    );
 }
 
 #[test]
@@ -436,11 +442,11 @@ fn backups_name_volumes_as_the_file_does() {
     let expected = Some(NodeLossRestore { after, max_age });
     assert_eq!(rule("{ restore_after: 30m, max_age: 2h }"), expected);
     for (backup, then) in [
-        ("{ on_node_loss: restore }", "x-skein.backup.on_node_loss: needs a schedule"),
-        ("often", "services.web.x-skein.backup: \"often\" is no cron line"),
+        ("{ on_node_loss: restore }", "x-skein.backup.on_node_loss: requires a schedule"),
+        ("often", "services.web.x-skein.backup: \"often\" is not a valid cron expression"),
         ("{ schedule: '@daily', time_zone: X }", "x-skein.backup.time_zone: \"X\" is not a time zone"),
         ("{ volumes: date }", "x-skein.backup.volumes: the volume date is not declared"),
-        ("{ dump: x }", "x-skein.backup: dump and load belong together"),
+        ("{ dump: x }", "x-skein.backup: dump and load must be set together"),
         ("{ pause: true, stop: true }", "x-skein.backup: expected at most one of"),
         ("{ keep: { daily: 0 } }", "x-skein.backup.keep: no backup would be kept"),
     ] {

@@ -65,8 +65,8 @@ fn findings_name_the_file_they_are_in() {
     assert_eq!(
         lines(&found),
         "b.yaml:3:5: services.web.imgae: unknown key; did you mean image?\n\
-         b.yaml:4:5: warning: services.web.build: ignored, as docker stack deploy does: build the image beforehand\n\
-         b.yaml:5:20: services.db.replicas: unknown key; write replicas under deploy"
+         b.yaml:4:5: warning: services.web.build: ignored, as in docker stack deploy: build the image beforehand\n\
+         b.yaml:5:20: services.db.replicas: unknown key; replicas goes under deploy"
     );
     assert_eq!(lines(&read_both("services: {}", "[").unwrap_err()).split(':').next(), Some("b.yaml"));
     assert_eq!(lines(&read_both("services: {}", "").unwrap_err()), "b.yaml: the file is empty");

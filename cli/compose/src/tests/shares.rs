@@ -43,18 +43,18 @@ fn shares_and_checks_are_read() {
 #[test]
 fn what_is_wrong_is_said_at_its_place() {
     for (balance, said) in [
-        ("{ weights: [{ label: zone, weight: 1 }] }", "expected a node's label: NAME=VALUE"),
-        ("{ weights: [{ label: a=b, weight: 2000000 }] }", "2000000 is more than 1000000"),
-        ("{ canary_share: 2 }", "expected a part from 0 to 1"),
-        ("{ check: { path: healthz } }", "\"healthz\" is not a path: it begins with /"),
+        ("{ weights: [{ label: zone, weight: 1 }] }", "expected a node label: NAME=VALUE"),
+        ("{ weights: [{ label: a=b, weight: 2000000 }] }", "2000000 exceeds the maximum of 1000000"),
+        ("{ canary_share: 2 }", "expected a fraction from 0 to 1"),
+        ("{ check: { path: healthz } }", "\"healthz\" is not a valid path: it must start with /"),
         ("{ check: { interval: 1ms } }", "at least 100 ms"),
-        ("{ mode: http, upstream: h2c, check: /up }", "can be checked by connecting"),
+        ("{ mode: http, upstream: h2c, check: /up }", "support only TCP connection checks"),
         ("{ affinity: 10ms }", "at least 1 s"),
-        ("{ affinity: 1m, algorithm: consistent_hash }", "use one of them"),
-        ("{ timeouts: { hold: 1h } }", "more than 600 s"),
-        ("{ prefer: local-node, algorithm: consistent_hash }", "use one of them"),
-        ("{ prefer: local-node, zone_label: rack }", "only beside prefer: same-zone"),
-        ("{ prefer: same-zone, zone_label: '' }", "the label of a node"),
+        ("{ affinity: 1m, algorithm: consistent_hash }", "cannot be combined with consistent_hash"),
+        ("{ timeouts: { hold: 1h } }", "must be at most 600 s"),
+        ("{ prefer: local-node, algorithm: consistent_hash }", "cannot be combined with consistent_hash"),
+        ("{ prefer: local-node, zone_label: rack }", "applies only with prefer: same-zone"),
+        ("{ prefer: same-zone, zone_label: '' }", "a node label is required"),
         ("{ prefer: near }", "same-zone"),
     ] {
         let found = findings(&compose(balance));
@@ -80,5 +80,5 @@ fn exposed_ports_are_reached_by_name_only() {
     );
     assert_eq!(of("expose: ['80']\n    ports: ['8080:80']"), [port(80, Some(8080), Protocol::Tcp)]);
     let found = findings("name: shop\nservices:\n  db:\n    image: x\n    expose: ['8080:80']\n");
-    assert!(found.contains("belongs into ports"), "{found}");
+    assert!(found.contains("list it under ports"), "{found}");
 }

@@ -13,7 +13,7 @@ fn networks_of_the_engine_are_named() {
         ("hostnet", "{ external: true, name: host }", Some("hostnet is the node's own network")),
         ("hostnet", "{ external: { name: host } }", Some("hostnet is the node's own network")),
         ("host", "{ external: true }", Some("host is the node's own network")),
-        ("nothing", "{ external: true, name: none }", Some("nothing means no network at all")),
+        ("nothing", "{ external: true, name: none }", Some("nothing disables networking")),
         ("host", "{ driver: overlay }", None),
         ("host", "{ external: false }", None),
         ("front", "{ external: true, name: host-front }", None),
@@ -28,7 +28,7 @@ fn networks_of_the_engine_are_named() {
         }
     }
     let said = found("", "networks: { default: { external: true, name: none } }");
-    assert!(said.contains("networks.default: default means no network at all"), "{said}");
+    assert!(said.contains("networks.default: default disables networking"), "{said}");
     let unused = found("", "networks: { hostnet: { external: true, name: host } }");
     assert_eq!(unused, "4:1: warning: networks: ignored: all services share one flat network");
 }
@@ -82,13 +82,13 @@ fn who_asks_for_containers_one_by_one_is_told_what_there_is() {
         (
             "command: -H tcp://tasks.agent:9001",
             "",
-            Some("command: tasks.agent has the addresses of nodes, not of containers: port 9001"),
+            Some("command: tasks.agent resolves to nodes, not to containers: port 9001"),
         ),
         ("command: -H tcp://tasks.shop_agent:9001", "9001", Some("command: tasks.shop_agent has")),
         (
             "environment: { SEEDS: tasks.agent }",
             "",
-            Some("environment: tasks.agent has the addresses of nodes, not of containers: a port"),
+            Some("environment: tasks.agent resolves to nodes, not to containers: a port"),
         ),
         ("entrypoint: [x, 'tasks.other:1']", "", Some("entrypoint: tasks.other has")),
         ("command: -H tcp://tasks.agent:9001", published, None),
@@ -115,8 +115,8 @@ fn labels_that_nobody_reads_are_named() {
                   traefik.http.services.web.loadbalancer.server.port: '80' } }";
     assert_eq!(
         findings(&web(labels)),
-        "4:23: warning: services.web.deploy.labels: Traefik cannot read these labels, because Skein does not have the \
-         API of Swarm: write x-skein: { routes: [{ host: a.example, port: 80 }] } instead"
+        "4:23: warning: services.web.deploy.labels: Traefik cannot read these labels, because Skein does not provide \
+         the Swarm API: use x-skein: { routes: [{ host: a.example, port: 80 }] } instead"
     );
     let routes = "\nx-skein: { routes: [{ host: a.example, port: 80 }] }";
     assert_eq!(findings(&web(&format!("{labels}{routes}"))), "", "it is there");

@@ -45,7 +45,7 @@ impl<'a> Setting<'a> {
     /// When the policy has no target that a demand can be compared with.
     pub fn new(policy: &'a AutoscalePolicy, capacity: f64, delay: Duration) -> Result<Self, String> {
         if !capacity.is_finite() || capacity <= 0.0 {
-            return Err(format!("--capacity-per-instance: {capacity} is not a number above 0"));
+            return Err(format!("--capacity-per-instance: {capacity} must be greater than 0"));
         }
         let targets: Vec<f64> = policy
             .targets
@@ -65,10 +65,11 @@ impl<'a> Setting<'a> {
         match target {
             Some(target) if target > 0.0 => Ok(Self { policy, target, capacity, delay }),
             None if !by_demand => Ok(Self { policy, target: capacity, capacity, delay }),
-            _ => {
-                Err("the policy has no target for load, cpu or requests: a demand says nothing about others"
-                    .to_owned())
-            }
+            _ => Err(
+                "the policy has no target for load, cpu or requests: other metrics cannot be derived from a \
+                    demand series"
+                    .to_owned(),
+            ),
         }
     }
 

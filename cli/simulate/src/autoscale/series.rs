@@ -33,16 +33,16 @@ impl Series {
         let sheet::Series { rows, notes } = Sheet::read_series(input, MAX_STEPS)?;
         let name = input.name;
         let [(_, start, _), (line, second, _), ..] = rows[..] else {
-            return Err(format!("{name}:1: a series has at least two values, below a row of names"));
+            return Err(format!("{name}:1: a series needs a header row and at least two values"));
         };
         let step = second.since(start);
         if step.is_zero() {
-            return Err(format!("{name}:{line}: the time is not later than the one above it"));
+            return Err(format!("{name}:{line}: the timestamp is not later than the previous one"));
         }
         let values: Vec<f64> = rows.into_iter().map(|(_, _, value)| value).collect();
         let parts = step.as_secs().div_ceil(MINUTE.as_secs()).max(1);
         if u64::try_from(values.len()).unwrap_or(u64::MAX).saturating_mul(parts) > MAX_STEPS as u64 {
-            return Err(format!("{name}: the series is longer than {MAX_STEPS} minutes, which is the limit"));
+            return Err(format!("{name}: the series exceeds the limit of {MAX_STEPS} minutes"));
         }
         let parts = u32::try_from(parts).unwrap_or(1);
         Ok(Self { start, step: step / parts, demand: fill(&values, parts), notes })

@@ -113,7 +113,7 @@ impl Replay {
                 all_placed += new;
                 if all_placed > MAX_INSTANCES {
                     return Err(format!(
-                        "more than {MAX_INSTANCES} instances find a place, which is the limit"
+                        "the number of placed instances exceeds the limit of {MAX_INSTANCES}"
                     ));
                 }
                 // Instances never end, so equal ones cannot be placed either.

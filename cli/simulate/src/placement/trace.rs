@@ -68,7 +68,7 @@ impl Trace {
         notes.extend(instances.notes.iter().cloned());
         let nodes = read_nodes(&nodes)?;
         if nodes.is_empty() {
-            return Err("the file of nodes has no rows below the names".to_owned());
+            return Err("the nodes file has no rows below the header".to_owned());
         }
         let machine = nodes.iter().map(|node| node.capacity.memory_bytes).max().unwrap_or(0);
         let mut instances = read_instances(&instances, machine)?;
@@ -93,7 +93,7 @@ fn leave_out(nodes: &[TraceNode], instances: &mut [TraceInstances]) -> Vec<Strin
     for instances in instances {
         instances.generic.retain(|request| !names.contains(&request.name));
     }
-    names.into_iter().map(|name| format!("{name}: no node says how much it has")).collect()
+    names.into_iter().map(|name| format!("{name}: no node specifies its capacity")).collect()
 }
 
 fn read_nodes(table: &Sheet) -> Result<Vec<TraceNode>, String> {

@@ -102,7 +102,7 @@ impl DateOrder {
         }
         match unclear {
             Some((line, cell)) => {
-                Err((line, format!("{cell} can mean two days: write the year first, as in 2018-02-14")))
+                Err((line, format!("{cell} is an ambiguous date: write the year first, as in 2018-02-14")))
             }
             None => Ok(Self::Year),
         }

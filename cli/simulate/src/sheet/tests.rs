@@ -49,17 +49,20 @@ fn a_total_is_left_out_and_noted() {
         let text = format!("{PLAIN}{last}");
         assert_eq!(values(&text), values(PLAIN));
         let notes = series(&text).unwrap().notes;
-        assert!(notes[0].contains(":5: the total in the last row is left out: "), "{notes:?}");
+        assert!(notes[0].contains(":5: the total in the last row is ignored: "), "{notes:?}");
     }
 }
 
 #[test]
 fn what_could_mean_two_things_is_refused() {
     for (text, expected) in [
-        ("t;v\n2026-03-01 10:00;1.234\n2026-03-01 10:05;5.678\n", "x.csv:2: 1.234 can mean two numbers"),
-        ("t,v\n01/02/2026 10:00,1\n01/02/2026 10:05,2\n", "x.csv:2: 01/02/2026 10:00 can mean two days"),
-        ("t,a,b\n2026-03-01 10:00,1,2\n2026-03-01 10:05,1,2\n", "x.csv:2: the columns a, b are all numbers"),
-        ("t;v\n2026-03-01 10:00;1,5\n2026-03-01 10:05;2.5\n", "x.csv:2: 1,5 has another decimal separator"),
+        ("t;v\n2026-03-01 10:00;1.234\n2026-03-01 10:05;5.678\n", "x.csv:2: 1.234 is ambiguous"),
+        ("t,v\n01/02/2026 10:00,1\n01/02/2026 10:05,2\n", "x.csv:2: 01/02/2026 10:00 is an ambiguous date"),
+        ("t,a,b\n2026-03-01 10:00,1,2\n2026-03-01 10:05,1,2\n", "x.csv:2: the columns a, b are all numeric"),
+        (
+            "t;v\n2026-03-01 10:00;1,5\n2026-03-01 10:05;2.5\n",
+            "x.csv:2: 1,5 uses a different decimal separator",
+        ),
         ("a,b\nx,2\n", "x.csv:1: no row has a time"),
         ("", "x.csv:1: no row has a time"),
     ] {
@@ -68,7 +71,7 @@ fn what_could_mean_two_things_is_refused() {
     }
     let long = PLAIN.to_owned() + &"2026-03-01 10:15:00,1\n".repeat(100);
     let error = series(&long).err().unwrap();
-    assert!(error.ends_with("more than 100 rows, which is the limit"), "{error}");
+    assert!(error.ends_with("the file exceeds the limit of 100 rows"), "{error}");
 }
 
 #[test]

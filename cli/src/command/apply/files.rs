@@ -42,8 +42,8 @@ async fn missing_configs(app: &App, stack: &Stack) -> Result<Vec<ConfigSpec>, Fa
                 if !same {
                     let name = &config.spec.name;
                     let message = format!(
-                        "the config {name} exists with other content, which cannot be changed: choose another name, \
-                         or leave out name:, so that skein names each content differently"
+                        "the config {name} already exists with different content, and configs are immutable: \
+                         choose another name, or omit name: so that skein derives the name from the content"
                     );
                     refused.push(stack.finding(config.at, &config.path, message));
                 }
@@ -110,7 +110,7 @@ pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failur
         let (secret, is_new) = match answer {
             // The stack works without it.
             Err(failure) if !is_used && lacks_them(&failure) => {
-                app.terminal.say(&format!("warning: secret {} is not created: {failure}", spec.name));
+                app.terminal.say(&format!("warning: secret {} was not created: {failure}", spec.name));
                 continue;
             }
             answer => answer?,

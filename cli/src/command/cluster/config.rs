@@ -248,7 +248,7 @@ fn changed(mut config: ClusterConfig, args: &Args) -> Result<ClusterConfig, Fail
     let usage = |text: String| Failure::Usage(text);
     for pair in &args.set {
         let (name, value) = pair.split_once('=').ok_or_else(|| {
-            usage(format!("--set {pair}: expected KEY=VALUE; --unset KEY returns to the default"))
+            usage(format!("--set {pair}: expected KEY=VALUE; --unset KEY restores the default"))
         })?;
         (key(name)?.write)(&mut config, Some(value)).map_err(|why| usage(format!("{name}: {why}")))?;
     }
@@ -262,7 +262,7 @@ fn key(name: &str) -> Result<&'static Key, Failure> {
     KEYS.iter().find(|key| key.name == name).ok_or_else(|| {
         let known: Vec<_> = KEYS.iter().map(|key| key.name).collect();
         let meant = suggest::question(name, known.iter().copied());
-        let meant = meant.unwrap_or_else(|| format!("the settings are {}", known.join(", ")));
+        let meant = meant.unwrap_or_else(|| format!("valid settings are {}", known.join(", ")));
         Failure::Usage(format!("there is no setting {name}\n{meant}"))
     })
 }

@@ -59,7 +59,7 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
                 ..Default::default()
             };
             let created = app.api.create_token(request).await?;
-            let about = "run this on the new node, with the address at which other nodes reach it";
+            let about = "run this on the new node, replacing ADDRESS with the address that other nodes use to reach it";
             print_new(app, &created, about, |token| node_line(token, &node))
         }
         Args::Master(MasterArgs { valid_for: life }) => {
@@ -69,8 +69,8 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
                 ..Default::default()
             };
             let created = app.api.create_token(request).await?;
-            let about =
-                "run this on the new master, with a name for it and the address at which others reach it";
+            let about = "run this on the new master, replacing NAME with its name and ADDRESS with the address that \
+                 others use to reach it";
             print_new(app, &created, about, master_line)
         }
     }

@@ -50,20 +50,21 @@ pub struct UnlockArgs {}
 /// # Errors
 /// When the command fails.
 pub async fn rotate(app: &App) -> Result<(), Failure> {
-    app.on_interrupt("the key may be replaced all the same: skein events".to_owned());
+    app.on_interrupt("the key may still be rotated: check skein events".to_owned());
     let replaced = app.api.replace_cluster_key().await?;
     app.report(&done(&replaced))?;
-    app.terminal
-        .note("next: if you keep a copy of cluster.key, replace it; the new one also reads old backups");
+    app.terminal.note(
+        "next: if you keep a copy of cluster.key, replace it; the new key can also decrypt old backups",
+    );
     Ok(())
 }
 
 fn done(replaced: &ReplaceClusterKeyResponse) -> String {
     let id: String = replaced.cluster_pin.chars().take(SHORT).collect();
-    let mut text = format!("the cluster has a new key, {id}; the former one is refused\n");
+    let mut text = format!("the cluster has a new key, {id}; the old key is no longer accepted\n");
     for file in &replaced.outdated_files {
         text.push_str(&format!(
-            "{}: {} has the former key: replace it with {}\n",
+            "{}: {} has the old key: replace it with {}\n",
             file.master, file.path, file.new_path
         ));
     }
@@ -75,10 +76,10 @@ fn done(replaced: &ReplaceClusterKeyResponse) -> String {
 pub async fn lock(app: &App, args: &LockArgs) -> Result<(), Failure> {
     let unlock_key = app.api.lock_masters(args.off).await?;
     if args.off {
-        return app.report("masters start without an unlock key\n");
+        return app.report("masters now start without an unlock key\n");
     }
     app.terminal
-        .note("each master that starts needs this unlock key, shown only now; keep it in a safe place:");
+        .note("masters need this unlock key to start; it is shown only once, so keep it in a safe place:");
     Ok(app.terminal.print_line(&unlock_key)?)
 }
 
@@ -88,7 +89,7 @@ pub async fn unlock(app: &App) -> Result<(), Failure> {
     let typed = typed(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
     let unlock_key = String::from_utf8_lossy(&typed).trim().to_owned();
     app.api.unlock_master(unlock_key).await?;
-    app.report("the master is unlocked and starts\n")
+    app.report("the master is unlocked and is starting\n")
 }
 
 #[cfg(test)]
@@ -110,8 +111,8 @@ mod tests {
         };
         assert_eq!(
             done(&replaced),
-            "the cluster has a new key, 0123456789ab; the former one is refused\n\
-             m2: /etc/skein/cluster.key has the former key: replace it with /var/lib/skein/master/cluster.key\n"
+            "the cluster has a new key, 0123456789ab; the old key is no longer accepted\n\
+             m2: /etc/skein/cluster.key has the old key: replace it with /var/lib/skein/master/cluster.key\n"
         );
     }
 }

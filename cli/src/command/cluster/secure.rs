@@ -30,12 +30,12 @@ pub struct Args {
 pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
     if args.finish {
         app.api.require_tls(args.force).await?;
-        return app.report("the masters accept only encrypted connections now\n");
+        return app.report("the masters now accept only encrypted connections\n");
     }
     let security = app.api.security().await?;
     let text = if !security.has_cluster_key {
-        "this cluster speaks plain text and knows no users\n\
-         next: skein-master new-key cluster.key, and give the file to each master (docs/security.md)\n"
+        "this cluster uses plaintext connections and has no authentication\n\
+         next: run skein-master new-key cluster.key and copy the file to each master (docs/security.md)\n"
             .to_owned()
     } else if security.requires_tls {
         "the masters accept only encrypted connections\n".to_owned()
@@ -46,7 +46,7 @@ pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
 }
 
 fn progress(nodes: &[String], clients: &[PlainClient]) -> String {
-    let mut text = "the masters accept both TLS and plain text\n".to_owned();
+    let mut text = "the masters accept both TLS and plaintext connections\n".to_owned();
     if !nodes.is_empty() {
         text.push_str(&format!("nodes without a key: {}\n", nodes.join(", ")));
     }
@@ -54,7 +54,7 @@ fn progress(nodes: &[String], clients: &[PlainClient]) -> String {
         clients.iter().map(|client| (client.address.as_str(), client)).collect();
     for client in last.values() {
         let at = client.at.and_then(|at| timestamp_from_wire("at", at).ok());
-        let at = at.filter(|at| *at > Timestamp::default()).map(|at| format!(", last at {at}"));
+        let at = at.filter(|at| *at > Timestamp::default()).map(|at| format!(", last seen at {at}"));
         text.push_str(&format!(
             "without TLS: {} ({}{})\n",
             client.address,
@@ -65,7 +65,7 @@ fn progress(nodes: &[String], clients: &[PlainClient]) -> String {
     text.push_str(if nodes.is_empty() && clients.is_empty() {
         "next: skein cluster secure --finish\n"
     } else {
-        "next: update these agents, and log in on these machines with skein login\n"
+        "next: upgrade these agents, and log in on these machines with skein login\n"
     });
     text
 }
@@ -87,7 +87,7 @@ mod tests {
             [
                 "nodes without a key: n2",
                 "without TLS: 10.0.0.9 (NodeService/ListNodes)",
-                "next: update these agents, and log in on these machines with skein login",
+                "next: upgrade these agents, and log in on these machines with skein login",
             ]
         );
         assert!(progress(&[], &[]).ends_with("next: skein cluster secure --finish\n"));

@@ -104,7 +104,7 @@ fn names(path: &Path) -> io::Result<Vec<PathBuf>> {
         Component::Normal(name) => Some(Ok(name.into())),
         Component::RootDir | Component::CurDir => None,
         Component::ParentDir | Component::Prefix(_) => {
-            Some(Err(io::Error::other(format!("the archive of the container contains {}", path.display()))))
+            Some(Err(io::Error::other(format!("the archive from the container contains {}", path.display()))))
         }
     });
     names.collect()
@@ -124,9 +124,9 @@ impl Root {
         let path_there = match fs::metadata(to) {
             Ok(found) if found.is_dir() && is_folder && is_content => to.to_owned(),
             Ok(found) if found.is_dir() => path.last().map_or_else(|| to.to_owned(), |name| to.join(name)),
-            Ok(_) if is_folder => return refused("a folder cannot be copied to a file"),
+            Ok(_) if is_folder => return refused("a directory cannot be copied to a file"),
             Err(_) if !is_folder && to.as_os_str().as_encoded_bytes().ends_with(b"/") => {
-                return refused("the folder does not exist");
+                return refused("the directory does not exist");
             }
             _ => to.to_owned(),
         };
@@ -141,7 +141,7 @@ impl Root {
         if folder.canonicalize()?.starts_with(self.path.canonicalize()?) {
             return Ok(path);
         }
-        Err(io::Error::other(format!("a link in the archive leads out of {}", self.path.display())))
+        Err(io::Error::other(format!("a link in the archive points outside {}", self.path.display())))
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
         archive.append_data(&mut header(EntryType::Regular), "site/out/file", io::empty()).unwrap();
         let packed = archive.into_inner().unwrap();
         let refused = unpack(packed.as_slice(), &to, false).unwrap_err().to_string();
-        assert!(refused.contains("leads out of"), "{refused}");
+        assert!(refused.contains("points outside"), "{refused}");
         assert!(!outside.join("file").exists());
         assert!(names(Path::new("site/../../file")).is_err());
     }

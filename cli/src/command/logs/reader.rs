@@ -243,7 +243,7 @@ impl<'a> Reader<'a> {
     fn end(&self) -> Result<(), Failure> {
         if self.failed.is_empty() {
             if self.previous && self.printer.shown().is_empty() {
-                self.app.terminal.note("no container of it has ended and written something");
+                self.app.terminal.note("no previous container has any logs");
             }
             return Ok(());
         }

@@ -163,7 +163,7 @@ fn parse_pair(text: &str) -> Result<(String, String), String> {
 }
 
 fn parse_part(text: &str) -> Result<u16, String> {
-    parse_permille(text).ok_or_else(|| format!("{text:?} is not a part from 0 to 1, such as 0.25"))
+    parse_permille(text).ok_or_else(|| format!("{text:?} is not a fraction from 0 to 1, such as 0.25"))
 }
 
 /// # Errors
@@ -227,7 +227,7 @@ impl Change {
                 Some(Mode::Replicated(mode)) => mode.replicas = Some(replicas),
                 None => spec.mode = Some(Mode::Replicated(ReplicatedMode { replicas: Some(replicas) })),
                 Some(_) => {
-                    return Err(Failure::Usage(format!("{} has no number of replicas", spec.name)));
+                    return Err(Failure::Usage(format!("{} does not have a replica count", spec.name)));
                 }
             }
         }

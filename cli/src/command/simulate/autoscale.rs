@@ -59,9 +59,9 @@ fn delay(text: &str) -> Result<Duration, String> {
         Ok(minutes) => Some(Duration::from_secs(60) * minutes),
         Err(_) => humantime::parse_duration(text).ok(),
     };
-    let parsed = parsed.ok_or_else(|| format!("{text:?} is not a time such as 90s or 5m"))?;
+    let parsed = parsed.ok_or_else(|| format!("{text:?} is not a duration such as 90s or 5m"))?;
     if parsed > Duration::from_secs(24 * 3600) {
-        return Err("longer than a day".to_owned());
+        return Err("must not exceed one day".to_owned());
     }
     Ok(parsed)
 }

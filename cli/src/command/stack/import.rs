@@ -51,7 +51,8 @@ pub fn run(app: &App, args: &ImportArgs) -> Result<(), Failure> {
     for file in &args.files {
         if file == Path::new("-") && io::stdin().is_terminal() {
             return Err(Failure::Usage(format!(
-                "skein stack import reads what Docker prints\nnext, on a manager: {PRINT_SERVICES} | skein stack import"
+                "skein stack import expects Docker's JSON output\n\
+                 next, on a manager: {PRINT_SERVICES} | skein stack import"
             )));
         }
         let text = files::read_text_argument(&app.folder, file, MAX_TEXT_BYTES);
@@ -78,7 +79,7 @@ fn shown(file: &Path) -> String {
 fn objects_in(text: &str) -> Result<Vec<Json>, String> {
     let mut objects = Vec::new();
     for value in serde_json::Deserializer::from_str(text).into_iter::<Json>() {
-        match value.map_err(|error| format!("this is not the JSON that Docker prints: {error}"))? {
+        match value.map_err(|error| format!("this is not valid Docker JSON output: {error}"))? {
             Json::Array(items) => objects.extend(items),
             other => objects.push(other),
         }
@@ -94,7 +95,7 @@ fn write(app: &App, folder: &Path, stack: &SwarmStack) -> Result<(), Failure> {
     let written = written.and_then(|mut out| out.write_all(yaml::render(&stack.document).as_bytes()));
     written.map_err(|error| {
         let next = match error.kind() {
-            io::ErrorKind::AlreadyExists => "\nnext: choose another folder with --folder",
+            io::ErrorKind::AlreadyExists => "\nnext: choose another directory with --folder",
             _ => "",
         };
         Failure::Failed(format!("{} cannot be written: {error}{next}", file.display()))

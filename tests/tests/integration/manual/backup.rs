@@ -73,7 +73,7 @@ async fn a_restored_cluster_adopts_what_is_newer_than_the_backup() -> Result<()>
         "{waits:#}"
     );
     let told = page.follow(FINISH, master).await?;
-    ensure!(told.contains("The recovery is finished: 2 instances adopted, 0 removed, 0 started"), "{told}");
+    ensure!(told.contains("Recovery finished: 2 instances adopted, 0 removed, 0 started"), "{told}");
     ready(master, "shop_web", 2).await?;
     ready(master, "shop_new", 1).await?;
     ensure!(node.engine()?.containers() == containers, "a container was touched");
