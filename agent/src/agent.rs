@@ -125,7 +125,7 @@ impl StartAgentError {
 /// Why a running agent stopped on its own.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentFailure {
-    #[error("a task of the agent ended by itself; its panic is in the log")]
+    #[error("an agent task exited unexpectedly; see the log for the panic")]
     TaskDied,
     /// The cluster rejected the token, so the agent cannot join.
     #[error("{0}")]
@@ -224,7 +224,7 @@ fn open(
         Loaded::SetAside { to, reason } => {
             let error = &reason as &dyn Error;
             let to = to.display();
-            tracing::warn!(error, %to, "the checkpoint is damaged and was renamed; continuing with what the engine shows");
+            tracing::warn!(error, %to, "the checkpoint is corrupt and was renamed; recovering state from the container engine");
             None
         }
     };
@@ -243,7 +243,7 @@ fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsFolder) -> SavedEndpoin
         let error = error as &dyn Error;
         tracing::warn!(
             error,
-            "certificates of routes are not saved; after a restart of the agent they come from a master"
+            "route certificates are not saved; the agent fetches them from a master after a restart"
         );
     });
     saved.with_certificates_in(folder.ok())

@@ -332,7 +332,7 @@ impl Settings {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let threads = self.proxy_threads.unwrap_or_else(|| cores.min(DEFAULT_PROXY_THREADS_MAX));
         if threads > MAX_PROXY_THREADS {
-            wrong.push(format!("proxy-threads: {threads} is more than {MAX_PROXY_THREADS}"));
+            wrong.push(format!("proxy-threads: {threads} exceeds the maximum of {MAX_PROXY_THREADS}"));
         }
         let ingress = self.ingress_address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         (threads > 0).then_some(ProxyConfig { ingress, threads })
@@ -345,11 +345,11 @@ impl Settings {
         };
         if reserved.memory_bytes > capacity.memory_bytes {
             let (asked, there) = (Bytes(reserved.memory_bytes), Bytes(capacity.memory_bytes));
-            wrong.push(format!("reserve-memory: {asked} is more than the machine's {there}"));
+            wrong.push(format!("reserve-memory: {asked} exceeds the machine's {there}"));
         }
         if reserved.cpu_millis > capacity.cpu_millis {
             let (asked, there) = (Cores(reserved.cpu_millis), Cores(capacity.cpu_millis));
-            wrong.push(format!("reserve-cpu: {asked} is more than the machine's {there} cores"));
+            wrong.push(format!("reserve-cpu: {asked} exceeds the machine's {there} cores"));
         }
         reserved
     }
@@ -365,7 +365,7 @@ fn check_names(text: Option<&str>, wrong: &mut Vec<String>) -> Option<NamesConfi
             }
             _ => {
                 wrong.push(format!(
-                    "dns-address: {text:?} is neither bridge nor off nor an IPv4 address that containers can reach"
+                    "dns-address: {text:?} must be bridge, off, or an IPv4 address that containers can reach"
                 ));
                 None
             }
@@ -382,14 +382,14 @@ fn check_disk_limit(text: Option<&str>, wrong: &mut Vec<String>) -> Option<u8> {
     let percent = text.strip_suffix('%').unwrap_or(text).trim().parse().ok();
     let percent = percent.filter(|percent| (1..=99).contains(percent));
     if percent.is_none() {
-        wrong.push(format!("image-disk-limit: {text:?} is neither off nor 1% to 99%"));
+        wrong.push(format!("image-disk-limit: {text:?} must be off or between 1% and 99%"));
     }
     percent
 }
 
 fn check_word(key: &str, text: &str, wrong: &mut Vec<String>) {
     if text.is_empty() || text.len() > 253 || text.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        wrong.push(format!("{key}: {text:?} is not 1 to 253 characters without blanks"));
+        wrong.push(format!("{key}: {text:?} must be 1 to 253 characters without whitespace"));
     }
 }
 
@@ -463,7 +463,7 @@ fn check_labels(labels: &[String], wrong: &mut Vec<String>) -> BTreeMap<String, 
             }
             Some((key, value)) if !key.is_empty() => {
                 if checked.insert(key.to_owned(), value.to_owned()).is_some() {
-                    wrong.push(format!("label: {key} is there twice"));
+                    wrong.push(format!("label: {key} is specified twice"));
                 }
             }
             _ => wrong.push(format!("label: {label:?} is not KEY=VALUE, e.g. zone=a")),

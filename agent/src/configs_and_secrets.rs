@@ -124,7 +124,8 @@ impl Files {
     /// Returns the folder for files like this one.
     async fn folder(&self, mount: &ConfigMount) -> Result<PathBuf, FileError> {
         let name = mount.config.clone();
-        let nowhere = |name| FileError::Disk { name, source: io::Error::other("this agent saves no files") };
+        let nowhere =
+            |name| FileError::Disk { name, source: io::Error::other("this agent does not store files") };
         if !mount.secret {
             return self.shared.folder.clone().ok_or_else(|| nowhere(format!("config {name}")));
         }
@@ -181,7 +182,7 @@ impl Files {
             answer.map_err(|status| status.message().to_owned())
         });
         let failed = |reason| FileError::Fetch { name: name.to_owned(), reason };
-        let answer = fetched.await.map_err(|_| failed(format!("no answer within {FETCH_LIMIT:?}")))?;
+        let answer = fetched.await.map_err(|_| failed(format!("no response within {FETCH_LIMIT:?}")))?;
         Ok(answer.map_err(failed)?.into_inner().content)
     }
 

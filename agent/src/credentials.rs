@@ -54,17 +54,18 @@ const INVALID_TOKEN: &str = "INVALID_TOKEN";
 pub(crate) enum CredentialsError {
     #[error("the master cannot be reached")]
     Unreachable(#[source] tonic::transport::Error),
-    #[error("no answer of the master within {CALL_LIMIT:?}")]
+    #[error("no response from the master within {CALL_LIMIT:?}")]
     Late,
-    #[error("the master refused: {}", .0.message())]
+    #[error("the master rejected the request: {}", .0.message())]
     Refused(Status),
     #[error(
-        "the cluster refuses the join token: {0}; create a new one with `skein cluster join-token node`, and start the agent with it"
+        "the cluster rejected the join token: {0}; create a new one with `skein cluster join-token \
+         node`, and start the agent with it"
     )]
     Token(String),
-    #[error("the key of the node cannot be saved")]
+    #[error("cannot save the node key")]
     Save(#[source] io::Error),
-    #[error("the key of the node cannot be used: {0}")]
+    #[error("cannot use the node key: {0}")]
     Key(String),
 }
 
@@ -116,7 +117,8 @@ impl Credentials {
         };
         if others {
             tracing::warn!(
-                "the join token is of another cluster and is ignored; to move this node there, remove its data folder"
+                "ignoring a join token for another cluster; to move this node to that cluster, \
+                 remove its data directory"
             );
         }
         let uses_next = saved.next.as_ref().is_some_and(|next| next.renew_at.is_some());
@@ -229,7 +231,7 @@ impl Credentials {
                 Ok(()) => return,
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(error, "the node's key cannot be renewed now; trying again");
+                    tracing::warn!(error, "renewing the node key failed; retrying");
                 }
             }
             sleep(RETRY_AFTER.mul_f64(1.0 + dice())).await;
@@ -302,7 +304,7 @@ impl Credentials {
             .map_err(CredentialsError::Save)?;
         (self.saved.key, self.saved.next, self.uses_next) = (Some(key), None, false);
         self.saved.membership = Some(membership);
-        tracing::info!(master = address, "joined the cluster with the token; this node has its own key now");
+        tracing::info!(master = address, "joined the cluster with the token; this node now has its own key");
         Ok(())
     }
 

@@ -38,7 +38,7 @@ pub(crate) async fn follow(runtime: Arc<dyn ContainerRuntime>, answers: watch::S
             let seconds = SILENT_AFTER.as_secs();
             tracing::error!(
                 seconds,
-                "the container engine does not answer; the masters replace what runs here"
+                "the container engine is not responding; the masters will replace this node's instances"
             );
         }
         sleep(if is_answered { ASK_EVERY } else { ASK_AGAIN }).await;

@@ -89,7 +89,7 @@ async fn serve(
     let answer = client.serve_exec(ReceiverStream::new(outgoing)).await;
     let Ok(mut orders) = answer.map(tonic::Response::into_inner) else { return };
     let served = match admission {
-        Admission::TooMany => Ok(Err("the node runs too many commands already".to_owned())),
+        Admission::TooMany => Ok(Err("too many commands are already running on this node".to_owned())),
         Admission::Admitted => run(runtime, worker, &start.instance_id, &messages, &mut orders).await,
     };
     let last = match served {
@@ -156,7 +156,7 @@ async fn run(
         Ok(Err(error)) => Ok(Err(error.to_string())),
         Err(GivenUp) => {
             if let Err(error) = runtime.end_exec(&id).await {
-                tracing::info!(%instance, %error, "command abandoned; it may still run in its container");
+                tracing::info!(%instance, %error, "command abandoned; it may still be running in its container");
             }
             Err(GivenUp)
         }

@@ -151,7 +151,7 @@ async fn limited<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, RuntimeError>>,
 ) -> Result<T, RuntimeError> {
-    let late = |_| RuntimeError::Unavailable(format!("no answer within {limit:?}"));
+    let late = |_| RuntimeError::Unavailable(format!("no response within {limit:?}"));
     time::timeout(limit, call).await.unwrap_or_else(|elapsed| Err(late(elapsed)))
 }
 

@@ -21,11 +21,11 @@ const FILE: &str = "identity";
 /// Why this agent cannot use the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenIdentityError {
-    #[error("the data folder {} is in use by another agent", .0.display())]
+    #[error("the data directory {} is in use by another agent", .0.display())]
     InUse(PathBuf),
-    #[error("{}: line {line}: {text:?} is not understood; restore the file, or remove it to join as a new node", .path.display())]
+    #[error("{}: line {line}: cannot parse {text:?}; restore the file, or remove it to join as a new node", .path.display())]
     Malformed { path: PathBuf, line: usize, text: String },
-    #[error("the data folder {} cannot be used", .path.display())]
+    #[error("the data directory {} cannot be used", .path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 

@@ -146,7 +146,7 @@ impl ImageCleaner {
             Ok(()) => self.written = pulled,
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
-                tracing::debug!(error, "the list of pulled images is not saved; trying again");
+                tracing::debug!(error, "saving the list of pulled images failed; retrying");
             }
         }
     }

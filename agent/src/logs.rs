@@ -83,7 +83,7 @@ impl Push {
             match admission {
                 Admission::Admitted => self.run(start).await,
                 Admission::TooMany => {
-                    self.refuse(start.stream_id, "the node pushes too many logs already").await;
+                    self.refuse(start.stream_id, "too many log streams are already open on this node").await;
                 }
             }
             // The last message has been delivered when the master has answered.
@@ -105,7 +105,7 @@ impl Push {
         let (stream_id, follow) = (start.stream_id.clone(), start.follow && !start.previous);
         let (age, missing) = match start.previous {
             false => (0, "the instance has no container on this node"),
-            true => (1, "there is no earlier container of it on this node"),
+            true => (1, "the instance has no previous container on this node"),
         };
         let (instance, mut query) = match read(start) {
             Ok(read) => read,

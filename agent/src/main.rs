@@ -44,7 +44,7 @@ fn main() -> ExitCode {
 
 fn uninstall(folder: &Path, secrets: &Path) -> Result<(), (u8, Box<dyn Error>)> {
     if !folder.is_dir() {
-        return Err((EXIT_USAGE, format!("{} is no agent's folder", folder.display()).into()));
+        return Err((EXIT_USAGE, format!("{} is not an agent data directory", folder.display()).into()));
     }
     let identity = Identity::open(folder, 0).map_err(|error| (1, error.into()))?;
     SecretsFolder::new(secrets, identity.node).remove().map_err(|error| (1, error.into()))?;

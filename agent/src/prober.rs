@@ -84,12 +84,12 @@ impl Prober {
         }
         let Some(target) = run.target else {
             let port = probe.test.port().unwrap_or_default();
-            return ProbeOutcome::Failed(format!("no way leads to port {port} of the container"));
+            return ProbeOutcome::Failed(format!("no route to port {port} of the container"));
         };
         let _turn = self.shared.connections.acquire().await;
         match time::timeout(probe.timeout, ask(&probe.test, target)).await {
             Ok(outcome) => outcome,
-            Err(_) => ProbeOutcome::Failed(format!("no answer within {:?}", probe.timeout)),
+            Err(_) => ProbeOutcome::Failed(format!("no response within {:?}", probe.timeout)),
         }
     }
 
@@ -98,7 +98,9 @@ impl Prober {
         let known = self.hanging().get(&key).cloned();
         if let Some((_, exec)) = known.filter(|(container, _)| *container == run.container) {
             match self.runtime.exec_runs(&exec).await {
-                Ok(true) => return ProbeOutcome::Failed("the program before has not ended yet".to_owned()),
+                Ok(true) => {
+                    return ProbeOutcome::Failed("the previous probe command is still running".to_owned());
+                }
                 Ok(false) => drop(self.hanging().remove(&key)),
                 Err(_) => return ProbeOutcome::Unknown,
             }
@@ -120,7 +122,7 @@ impl Prober {
                 // running.
                 let _ended = time::timeout(END_LIMIT, self.runtime.end_exec(&exec)).await;
                 self.hanging().insert(key, (run.container.clone(), exec));
-                ProbeOutcome::Failed(format!("no end within {:?}", probe.timeout))
+                ProbeOutcome::Failed(format!("timed out after {:?}", probe.timeout))
             }
         }
     }
@@ -165,7 +167,7 @@ async fn ask(test: &ProbeTest, target: SocketAddr) -> ProbeOutcome {
             drop(stream);
             grpc::check(target, service).await
         }
-        ProbeTest::Exec(_) => Err("is no connection".to_owned()),
+        ProbeTest::Exec(_) => Err("an exec probe does not use a connection".to_owned()),
     };
     said.map_or_else(ProbeOutcome::Failed, |()| ProbeOutcome::Passed)
 }

@@ -25,11 +25,11 @@ const OWNER_ONLY: u32 = 0o700;
 /// Why the directory cannot hold secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsFolderError {
-    #[error("the folder for secrets {} is on a disk: name one on tmpfs with the agent's setting --secrets-dir", .0.display())]
+    #[error("the secrets directory {} is on a disk: set the agent's --secrets-dir to a directory on tmpfs", .0.display())]
     OnDisk(PathBuf),
-    #[error("the folder for secrets {} belongs to another user: name another one with the agent's setting --secrets-dir", .0.display())]
+    #[error("the secrets directory {} belongs to another user: set the agent's --secrets-dir to a different directory", .0.display())]
     Foreign(PathBuf),
-    #[error("the folder for secrets {} (the agent's setting --secrets-dir) cannot be used: {source}", path.display())]
+    #[error("the secrets directory {} (the agent's --secrets-dir) cannot be used: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 

@@ -231,9 +231,13 @@ impl Session {
             return;
         }
         if condition == "unreachable" {
-            tracing::info!(master = address, error, "a master cannot be reached; containers go on");
+            tracing::info!(master = address, error, "a master cannot be reached; containers keep running");
         } else {
-            tracing::warn!(master = address, error, "this master cannot be worked with");
+            tracing::warn!(
+                master = address,
+                error,
+                "the master rejected this node or is incompatible with it"
+            );
         }
         self.condition = condition;
     }

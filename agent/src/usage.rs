@@ -234,7 +234,7 @@ impl UsageSampler {
             Ok(Err(error)) => {
                 tracing::error!(
                     error = &error as &dyn std::error::Error,
-                    "measuring the machine failed; its usage is not reported any more"
+                    "measuring the machine's usage failed; it is no longer reported"
                 );
             }
             Err(_) => self.host = Host::Sampling(sampling),

@@ -137,7 +137,7 @@ async fn serve(
         Admission::TooMany => {
             let name = &node.name;
             let reason = format!(
-                "node {name} already works on {TASKS} tasks with volumes; try again when one has ended"
+                "node {name} is already running {TASKS} volume tasks; try again when one has finished"
             );
             Err(reason.into())
         }
@@ -195,13 +195,13 @@ async fn perform(
     task: v1::VolumeTask,
     progress: &watch::Sender<Progress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
-    const UNKNOWN: &str = "the master asks for a task that this agent does not know: upgrade the agent";
+    const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
     let v1::VolumeTask { repository, task } = task;
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {
         Some(repository) => process::repository(repository)?,
         None if matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_)) => process::no_repository(),
-        None => return Err("the task names no repository".to_owned().into()),
+        None => return Err("the task does not specify a repository".to_owned().into()),
     };
     let work = match task {
         Task::BackUp(task) => {

@@ -54,13 +54,15 @@ const INPUTS_AT_ONCE: usize = 256;
 /// Why the agent does not obey a leader.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("the leader's term {offered} is lower than {obeyed}, the highest that this agent has followed")]
+    #[error(
+        "the leader's term {offered} is lower than {obeyed}, the highest term that this agent has followed"
+    )]
     LowerTerm { obeyed: u64, offered: u64 },
     #[error("the master belongs to cluster {offered}, and this node to {own}")]
     OtherCluster { own: ClusterId, offered: ClusterId },
     #[error("saving the cluster's id failed")]
     Identity(#[source] io::Error),
-    #[error("the agent is ending")]
+    #[error("the agent is shutting down")]
     Ending,
 }
 

@@ -275,7 +275,7 @@ async fn a_daemon_that_is_not_there_is_unavailable() {
     daemon.stop().await;
     all_are_unavailable(&daemon, "nobody listens").await;
     let error = daemon.runtime().version().await.expect_err("nobody listens").to_string();
-    assert_eq!(error, "the container engine does not answer: Connection refused (os error 111)");
+    assert_eq!(error, "the container engine is not responding: Connection refused (os error 111)");
 }
 
 #[tokio::test]
@@ -417,7 +417,7 @@ async fn a_pull_goes_by_the_login_of_the_node() {
         let auths = serde_json::json!({ "auths": { "registry.example.com": { "auth": pair } } });
         std::fs::write(home.path().join("config.json"), auths.to_string()).expect("written");
         let refused = runtime.pull(image).await.expect_err("refused").to_string();
-        assert!(refused.contains("the login of this node was refused"), "{refused}");
+        assert!(refused.contains("this node's registry credentials were rejected"), "{refused}");
         let header = URL_SAFE.decode(sent().expect("credentials")).expect("as the engine reads it");
         let header: serde_json::Value = serde_json::from_slice(&header).expect("JSON");
         assert_eq!((&header["username"], &header["password"]), (&"ann".into(), &password.into()));

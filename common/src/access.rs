@@ -74,19 +74,20 @@ impl User {
             found.add(
                 "user.name",
                 format!(
-                    "{:?} is not a name: letters, digits, `_`, `.`, `-`, `@`, at most {MAX_NAME}, a letter or digit first",
+                    "{:?} is not a valid name: use at most {MAX_NAME} letters, digits, `_`, `.`, `-` \
+                     or `@`, starting with a letter or digit",
                     self.name
                 ),
             );
         }
         if self.role == Role::Deployer && self.stacks.is_empty() {
-            found.add("user.stacks", "a deployer needs at least one stack; `*` stands for all");
+            found.add("user.stacks", "a deployer needs at least one stack; `*` matches all stacks");
         }
         if let Some(stack) = self.stacks.iter().find(|stack| !stack.chars().all(|c| c.is_ascii_graphic())) {
-            found.add("user.stacks", format!("{stack:?} is not the name of a stack"));
+            found.add("user.stacks", format!("{stack:?} is not a valid stack name"));
         }
         if self.role != Role::Deployer && !(self.stacks.is_empty() && self.privileges.is_empty()) {
-            found.add("user.stacks", "only deployers are limited to stacks and privileges");
+            found.add("user.stacks", "stacks and privileges apply only to deployers");
         }
         found
     }
@@ -155,7 +156,7 @@ impl fmt::Debug for Digest {
 
 /// The text is not a digest: 64 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a SHA-256 digest: 64 hexadecimal digits are expected")]
+#[error("not a SHA-256 digest: expected 64 hexadecimal digits")]
 pub struct InvalidDigest;
 
 impl FromStr for Digest {

@@ -16,9 +16,9 @@ pub struct Cidr {
 /// Why a string is not a valid address range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCidr {
-    #[error("not a range of addresses such as 10.0.0.0/8")]
+    #[error("not a CIDR range such as 10.0.0.0/8")]
     Form,
-    #[error("bits behind the prefix are set: {0} would be right")]
+    #[error("host bits are set: did you mean {0}?")]
     Beyond(Cidr),
 }
 
@@ -103,6 +103,6 @@ mod tests {
             assert_eq!(text.parse::<Cidr>(), Err(InvalidCidr::Form), "{text}");
         }
         let beyond = "10.1.0.0/8".parse::<Cidr>().unwrap_err();
-        assert!(beyond.to_string().ends_with("10.0.0.0/8 would be right"), "{beyond}");
+        assert!(beyond.to_string().ends_with("did you mean 10.0.0.0/8?"), "{beyond}");
     }
 }

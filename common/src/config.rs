@@ -114,10 +114,13 @@ impl ConfigMount {
         let path = self.path();
         let is_file = path.starts_with('/') && !path.ends_with('/') && !path.contains('\0');
         if !is_file || path.split('/').any(|part| part == "..") {
-            found.add(format!("{field}.target"), format!("{path:?} is not an absolute path of a file"));
+            found.add(format!("{field}.target"), format!("{path:?} is not an absolute file path"));
         }
         if self.permissions() > MAX_MODE {
-            found.add(format!("{field}.mode"), format!("{:o} (octal) is more than 7777", self.permissions()));
+            found.add(
+                format!("{field}.mode"),
+                format!("{:o} (octal) exceeds the maximum of 7777", self.permissions()),
+            );
         }
     }
 }
@@ -132,11 +135,11 @@ impl ConfigSpec {
         }
         let size = self.content.len();
         if size > MAX_CONFIG_BYTES {
-            found.add("spec.content", format!("{size} bytes are more than the limit of {MAX_CONFIG_BYTES}"));
+            found.add("spec.content", format!("{size} bytes exceed the limit of {MAX_CONFIG_BYTES}"));
         }
         let labels: usize = self.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
         if labels > MAX_CONFIG_BYTES {
-            found.add("spec.labels", format!("{labels} bytes are more than the limit of {MAX_CONFIG_BYTES}"));
+            found.add("spec.labels", format!("{labels} bytes exceed the limit of {MAX_CONFIG_BYTES}"));
         }
         found
     }
@@ -148,7 +151,10 @@ fn wrong_name(name: &str) -> Option<String> {
         && name.len() <= MAX_NAME
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
     (!valid).then(|| {
-        format!("{name:?} is not a name: letters, digits, `_`, `.`, `-`, at most {MAX_NAME}, a letter or digit first")
+        format!(
+            "{name:?} is not a valid name: use at most {MAX_NAME} letters, digits, `_`, `.` or `-`, \
+            starting with a letter or digit"
+        )
     })
 }
 

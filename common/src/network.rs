@@ -13,9 +13,7 @@ pub struct Ipv4Network {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is no range of IPv4 addresses: use ADDRESS/BITS, the address ending in zeros, e.g. 10.254.0.0/16"
-)]
+#[error("{0:?} is not a valid IPv4 range: use ADDRESS/BITS with all host bits zero, e.g. 10.254.0.0/16")]
 pub struct ParseNetworkError(String);
 
 impl Ipv4Network {

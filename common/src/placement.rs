@@ -174,7 +174,7 @@ impl FromStr for TopologyKey {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} does not divide the cluster: write node, node.pool or node.labels.NAME")]
+#[error("{0:?} is not a topology key: use node, node.pool or node.labels.NAME")]
 pub struct ParseTopologyKeyError(String);
 
 impl fmt::Display for TopologyKey {
@@ -209,7 +209,7 @@ impl FromStr for Strategy {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a strategy: write spread, binpack or balanced")]
+#[error("{0:?} is not a strategy: use spread, binpack or balanced")]
 pub struct ParseStrategyError(String);
 
 #[cfg(test)]

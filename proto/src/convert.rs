@@ -74,5 +74,6 @@ pub(crate) fn id<T: std::str::FromStr<Err = skein_common::id::ParseIdError>>(
 
 /// Checks a port number.
 pub(crate) fn port(field: &'static str, number: u32) -> Result<u16, InvalidMessage> {
-    u16::try_from(number).map_err(|_| InvalidMessage::invalid(field, format!("{number} is more than 65535")))
+    u16::try_from(number)
+        .map_err(|_| InvalidMessage::invalid(field, format!("{number} exceeds the maximum of 65535")))
 }

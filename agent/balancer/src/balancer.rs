@@ -302,7 +302,7 @@ impl Balancer {
     async fn balance(mut self) {
         let (stop, feed) = (self.stop.clone(), Arc::clone(&self.feed));
         if feed.newest().table.services().next().is_some() {
-            tracing::info!("serving the endpoints of the last run until a master sends newer ones");
+            tracing::info!("serving saved endpoints until a master sends an update");
         }
         loop {
             let retry_at = self.retry_at;
@@ -419,7 +419,7 @@ impl Balancer {
             if let Err(error) = &listened {
                 self.retry_at = Some(Instant::now() + TRY_AGAIN);
                 if !matches!(self.shared.get(&port), Some(Err(known)) if known == error) {
-                    tracing::warn!(port, address = %self.config.ingress, error, "listening on a port of routes failed; retrying");
+                    tracing::warn!(port, address = %self.config.ingress, error, "listening on a route port failed; retrying");
                 }
             }
             self.shared.insert(port, listened);

@@ -73,8 +73,8 @@ impl FileDescriptors {
         if !self.is_exhausted.swap(true, Relaxed) {
             tracing::warn!(
                 limit = self.most,
-                "new client connections are refused: the balancer has used its file descriptors; raise the agent's limit \
-                 (LimitNOFILE in systemd, ulimit -n in a shell)"
+                "new client connections are refused: the balancer is out of file descriptors; raise \
+                 the agent's limit (LimitNOFILE in systemd, ulimit -n in a shell)"
             );
         }
         None

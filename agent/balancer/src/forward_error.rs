@@ -78,7 +78,7 @@ pub(crate) enum ConnectError {
     Late(Duration),
     #[error("the connection to the instance failed")]
     Failed(#[source] io::Error),
-    #[error("the instance closed the new connection at once")]
+    #[error("the instance closed the new connection immediately")]
     Handshake(#[source] hyper::Error),
 }
 

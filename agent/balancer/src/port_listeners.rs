@@ -178,7 +178,7 @@ impl ListenerThreads {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("the proxy's thread has ended")
+    io::Error::other("the proxy thread has exited")
 }
 
 /// Opens a port that other threads listen on, too. It fails if another process uses the port without `SO_REUSEPORT`.

@@ -72,10 +72,7 @@ impl SavedEndpoints {
         match fs::remove_dir_all(self.folder.join(CERTIFICATES)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(
-                    error,
-                    "certificates with private keys cannot be removed from the data folder"
-                );
+                tracing::warn!(error, "cannot remove certificates with private keys from the data directory");
             }
             _ => {}
         }

@@ -387,10 +387,10 @@ impl ServicePort {
         };
         let Endpoint { instance, address, .. } = turned;
         if is_well {
-            tracing::info!(service = self.name, %instance, %address, "instance passes its health checks again and gets requests");
+            tracing::info!(service = self.name, %instance, %address, "instance passes its health checks again and receives requests");
             self.freed.notify_waiters();
         } else {
-            tracing::warn!(service = self.name, %instance, %address, "instance fails its health checks and gets no requests");
+            tracing::warn!(service = self.name, %instance, %address, "instance fails its health checks and receives no requests");
         }
     }
 
@@ -453,7 +453,7 @@ impl LeasedEndpoint {
         let (took, now, rule) = (self.taken.elapsed(), self.port.0.now(), self.state.policy.ejection);
         if self.state.set.note(&self.lease, ending, took, now, rule) {
             let Endpoint { instance, address, .. } = self.lease.endpoint;
-            tracing::warn!(service = self.port.0.name, %instance, %address, "instance ejected after repeated failures; it gets no requests for a while");
+            tracing::warn!(service = self.port.0.name, %instance, %address, "instance ejected after repeated failures; it temporarily receives no requests");
         }
     }
 }

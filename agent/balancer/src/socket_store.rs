@@ -87,7 +87,7 @@ impl SocketStore {
             }
         }
         if !sockets.is_empty() {
-            tracing::info!(addresses = sockets.len(), "took over the listening sockets of the last run");
+            tracing::info!(addresses = sockets.len(), "took over the listening sockets of the previous run");
         }
         Self(Some(Arc::new(Store { manager, sockets: Mutex::new(sockets) })))
     }

@@ -87,7 +87,7 @@ pub(crate) async fn serve(
     let mut record = port.record("tcp", peer);
     if let Err(error) = pass_on(&mut client, (peer, destination), &port, record.as_deref_mut(), permit).await
     {
-        tracing::debug!(service = port.name, %peer, error, "connection ended");
+        tracing::debug!(service = port.name, %peer, error, "connection closed");
         if let Some(record) = &mut record {
             record.error = Some(error);
         }

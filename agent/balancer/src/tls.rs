@@ -28,7 +28,7 @@ pub(crate) enum CertificateError {
     NoKey,
     #[error("it is not valid PEM")]
     Pem,
-    #[error("certificate and key cannot be used: {0}")]
+    #[error("invalid certificate or key: {0}")]
     Unusable(rustls::Error),
 }
 

@@ -48,7 +48,7 @@ pub enum Health {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeError {
     /// The engine is unresponsive, so the outcome is unknown. The step is retried.
-    #[error("the container engine does not answer: {0}")]
+    #[error("the container engine is not responding: {0}")]
     Unavailable(String),
     /// A config or secret of the instance cannot be fetched now. The step is retried.
     #[error("{0}")]

@@ -24,11 +24,11 @@ const V6_BYTES: usize = 36;
 /// Why the bytes are no valid header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHeader {
-    #[error("it does not begin with the signature of the PROXY protocol, version 2")]
+    #[error("it does not start with the PROXY protocol v2 signature")]
     Signature,
     #[error("unknown version or command {0:#04x}")]
     Command(u8),
-    #[error("its length of {0} bytes is above the limit")]
+    #[error("its length of {0} bytes exceeds the limit")]
     TooLong(usize),
     #[error("its addresses are incomplete")]
     Short,
@@ -140,10 +140,10 @@ mod tests {
             (raw(0x21, TCP6, &v4), Err("its addresses are incomplete")),
             (raw(0x11, TCP4, &v4), Err("unknown version or command 0x11")),
             (raw(0x22, TCP4, &v4), Err("unknown version or command 0x22")),
-            (raw(0x21, TCP4, &[0; 4000]), Err("its length of 4000 bytes is above the limit")),
+            (raw(0x21, TCP4, &[0; 4000]), Err("its length of 4000 bytes exceeds the limit")),
             (
                 b"PROXY TCP4 192.0.2.1 10.0.0.1 1 2\r\n".to_vec(),
-                Err("it does not begin with the signature of the PROXY protocol, version 2"),
+                Err("it does not start with the PROXY protocol v2 signature"),
             ),
             (b"\x16\x03\x01".to_vec(), Err("cut off")),
         ] {

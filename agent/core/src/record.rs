@@ -502,7 +502,7 @@ impl Record {
             let has_failed = ending.failure || ending.interruption.is_some();
             self.give_up(if has_failed { Cause::GivenUp } else { Cause::Completed }, now);
         } else if let Some(limit) = self.exhausted(policy, now) {
-            self.cause = format!("{}; given up {limit}", self.cause);
+            self.cause = format!("{}; gave up {limit}", self.cause);
             self.give_up(Cause::GivenUp, now);
         } else {
             let wait = backoff::before_restart(policy, self.restarts.streak, of, self.progress.attempt);

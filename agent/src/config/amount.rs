@@ -47,7 +47,7 @@ impl FromStr for Cores {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || "expected cores such as 0.5 or 2, to a thousandth".to_owned();
+        let wrong = || "expected a number of cores such as 0.5 or 2, with at most three decimals".to_owned();
         let (whole, rest) = text.trim().split_once('.').unwrap_or((text.trim(), "0"));
         let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
         if !is_digits(whole) || !is_digits(rest) || rest.len() > 3 {

@@ -23,7 +23,8 @@ const END: &str = "-----END PRIVATE KEY-----";
 #[derive(Debug, thiserror::Error)]
 pub enum OpenCredentialsError {
     #[error(
-        "{} is damaged or missing: restore it, or start the agent with --join and a new token (`skein cluster join-token node`)",
+        "{} is corrupt or missing: restore it, or start the agent with --join and a new token (`skein \
+         cluster join-token node`)",
         .0.display()
     )]
     Invalid(PathBuf),

@@ -17,11 +17,11 @@ pub struct JoinTarget {
 /// The string is not a valid join target.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJoinTarget {
-    #[error("it is not TOKEN@HOST:PORT,...; `skein cluster join-token node` prints the whole line")]
+    #[error("expected TOKEN@HOST:PORT,...; `skein cluster join-token node` prints the complete value")]
     NoMasters,
     #[error(transparent)]
     Token(#[from] skein_security::token::InvalidToken),
-    #[error("this token is for people and programs; `skein cluster join-token node` creates one for nodes")]
+    #[error("this token is for users and API clients; `skein cluster join-token node` creates one for nodes")]
     OtherPurpose,
 }
 

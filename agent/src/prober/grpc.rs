@@ -29,7 +29,8 @@ enum ServingStatus {
 /// SERVING means healthy. Anything else is an error with the reason.
 pub(super) async fn check(target: SocketAddr, service: &str) -> Result<(), String> {
     let endpoint = Endpoint::from_shared(format!("http://{target}")).map_err(|error| error.to_string())?;
-    let channel = endpoint.connect().await.map_err(|_| format!("{target} does not answer in HTTP/2"))?;
+    let channel =
+        endpoint.connect().await.map_err(|_| format!("{target} did not send an HTTP/2 response"))?;
     let mut client = Grpc::new(channel);
     client.ready().await.map_err(|error| error.to_string())?;
     let request = tonic::Request::new(HealthCheckRequest { service: service.to_owned() });

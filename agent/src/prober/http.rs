@@ -30,7 +30,7 @@ pub(super) async fn get(
             break;
         }
     }
-    let status = status(&answer).ok_or_else(|| format!("{target} does not answer in HTTP"))?;
+    let status = status(&answer).ok_or_else(|| format!("{target} did not send an HTTP response"))?;
     let _enough = time::timeout(BODY_LIMIT, rest(&mut stream, &mut answer)).await;
     match status {
         200..=399 => Ok(()),

@@ -107,8 +107,8 @@ async fn http_is_judged_by_its_status() {
         ("HTTP/1.0 302 Found\r\nLocation: /x\r\n\r\n", None),
         ("HTTP/1.1 503 Service Unavailable\r\n\r\nno database\nmore", Some("HTTP status 503: no database")),
         ("HTTP/1.1 404 Not Found\r\n\r\n", Some("HTTP status 404")),
-        ("SSH-2.0-OpenSSH_9\r\n", Some("does not answer in HTTP")),
-        ("", Some("does not answer in HTTP")),
+        ("SSH-2.0-OpenSSH_9\r\n", Some("did not send an HTTP response")),
+        ("", Some("did not send an HTTP response")),
     ] {
         let (address, mut heard) = server(answer).await;
         let outcome = ask_at(http("/x?y=1"), Some(address)).await;
@@ -129,11 +129,11 @@ async fn a_server_that_never_answers_has_its_time() {
     let address = listener.local_addr().unwrap();
     let short = Duration::from_millis(300);
     let cause = failed(ask_within(short, http("/"), Some(address)).await);
-    assert_eq!(cause, "no answer within 300ms");
+    assert_eq!(cause, "no response within 300ms");
     let (connects, _) = tokio::join!(ask_at(ProbeTest::Tcp { port: 80 }, Some(address)), listener.accept());
     assert_eq!(connects, ProbeOutcome::Passed);
     let grpc = ProbeTest::Grpc { port: 80, service: String::new() };
-    assert_eq!(failed(ask_within(short, grpc, Some(address)).await), "no answer within 300ms");
+    assert_eq!(failed(ask_within(short, grpc, Some(address)).await), "no response within 300ms");
 }
 
 #[tokio::test]
@@ -144,7 +144,7 @@ async fn what_nobody_listens_on_is_refused() {
         assert_eq!(failed(ask_at(test, Some(address)).await), format!("{address} refused the connection"));
     }
     let cause = failed(ask_at(ProbeTest::Tcp { port: 80 }, None).await);
-    assert_eq!(cause, "no way leads to port 80 of the container");
+    assert_eq!(cause, "no route to port 80 of the container");
 }
 
 #[tokio::test]
@@ -194,8 +194,8 @@ async fn programs_end_hang_and_are_not_piled_up() {
     assert!(cause.starts_with("exit code 2: no answer xxx") && cause.len() <= LONGEST_CAUSE, "{cause}");
 
     engine.set_faults(|faults| faults.exec_hangs = true);
-    assert_eq!(failed(ask().await), "no end within 20s");
-    assert_eq!(failed(ask().await), "the program before has not ended yet");
+    assert_eq!(failed(ask().await), "timed out after 20s");
+    assert_eq!(failed(ask().await), "the previous probe command is still running");
     engine.set_faults(|faults| *faults = crate::runtime::fake::Faults::default());
     assert_eq!(ask().await, ProbeOutcome::Passed);
 

@@ -226,7 +226,9 @@ impl DockerRuntime {
         let deadline = Instant::now() + self.connection.limits.change;
         while self.inspect_raw(id).await?.is_some() {
             if Instant::now() >= deadline {
-                return Err(RuntimeError::Failed(format!("the removal of container {id} does not end")));
+                return Err(RuntimeError::Failed(format!(
+                    "timed out waiting for the removal of container {id}"
+                )));
             }
             time::sleep(REMOVAL_POLL).await;
         }

@@ -18,10 +18,12 @@ pub(super) async fn remove(runtime: Arc<dyn ContainerRuntime>, cluster: ClusterI
     for node in nodes {
         match remove_of(&*runtime, Owner { cluster, node }).await {
             Ok(0) => {}
-            Ok(containers) => tracing::info!(%node, containers, "removed the containers of a former node"),
+            Ok(containers) => {
+                tracing::info!(%node, containers, "removed the containers of a previous node identity")
+            }
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(%node, error, "removing the containers of a former node failed; trying again later");
+                tracing::warn!(%node, error, "removing the containers of a previous node identity failed; retrying later");
             }
         }
     }

@@ -61,27 +61,27 @@ pub(crate) enum End {
     Unreachable(#[source] tonic::transport::Error),
     #[error("no welcome within {WELCOME_LIMIT:?}")]
     NoWelcome,
-    #[error("the master does not lead; the leader is {}", if .leader.is_empty() { "not known" } else { .leader })]
+    #[error("the master is not the leader; the leader is {}", if .leader.is_empty() { "unknown" } else { .leader })]
     Redirected { leader: String, masters: Vec<String> },
-    #[error("the master refused: {}", .0.message())]
+    #[error("the master rejected the request: {}", .0.message())]
     Refused(Status),
-    #[error("the master is not obeyed")]
+    #[error("the agent rejected the master")]
     NotObeyed(#[source] JoinError),
     #[error("the master sent a message of term {sent} in a session of term {term}")]
     OtherTerm { term: u64, sent: u64 },
     #[error("the master sent a malformed message")]
     Malformed(#[from] InvalidMessage),
-    #[error("nothing heard from the master for {0:?}")]
+    #[error("no message from the master for {0:?}")]
     Silent(Duration),
-    #[error("the connection broke: {}", .0.message())]
+    #[error("the connection was lost: {}", .0.message())]
     Broken(Status),
-    #[error("the master ended the session")]
+    #[error("the master closed the session")]
     Closed,
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     #[error("the node has a new key")]
     NewKey,
-    #[error("the agent ends")]
+    #[error("the agent is shutting down")]
     Ending,
 }
 
@@ -182,7 +182,7 @@ pub(crate) async fn open<'a>(
         Message::Redirect(v1::Redirect { leader, masters }) => {
             return Err(End::Redirected { leader, masters });
         }
-        _ => return Err(invalid("message", "the first one must be a Welcome or a Redirect").into()),
+        _ => return Err(invalid("message", "the first message must be a Welcome or a Redirect").into()),
     };
     let cluster = welcome.cluster_id.parse().map_err(|error| invalid("cluster_id", error))?;
     let monitoring = Monitoring::try_from(welcome.monitoring.clone().unwrap_or_default())?;
@@ -459,7 +459,8 @@ impl Stream<'_> {
                 Err(End::NotObeyed(JoinError::LowerTerm { obeyed, offered }))
             }
             UpdateOutcome::Gap { held, from } => {
-                self.resync = Some(format!("generation {held} is held, the delta is from {from}"));
+                self.resync =
+                    Some(format!("the agent has generation {held}, but the delta is based on {from}"));
                 Ok(())
             }
         }

@@ -41,7 +41,7 @@ pub(super) async fn back_up(
             (input, output)
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
-            let container = container.ok_or("the instance has no container that could be paused")?;
+            let container = container.ok_or("the instance has no container to pause")?;
             let pause = pause::pause(node, container).await?;
             let (input, mut output) = process::start(&node.program, repository, work).await?;
             copied(&mut output, progress).await?;
@@ -58,7 +58,7 @@ pub(super) async fn back_up(
             };
             program.finish().await?;
             if !is_copied {
-                return Err("the program of `hold` ended before the volumes were copied".to_owned());
+                return Err("the `hold` command exited before the volumes were copied".to_owned());
             }
             (input, output)
         }
@@ -100,7 +100,7 @@ async fn save_output(
 
 pub(super) async fn folders(node: &Node, names: &[String]) -> Result<Vec<VolumeFolder>, String> {
     if names.is_empty() {
-        return Err("the service has no volumes to back up: name some, or a program for `dump`".to_owned());
+        return Err("the service has no volumes to back up: specify volumes or a `dump` command".to_owned());
     }
     let known = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
     let find = |name: &String| {

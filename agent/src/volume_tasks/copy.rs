@@ -91,7 +91,8 @@ pub(super) async fn restore(
         if let Some(user) = users(node, &new.name).await?.first() {
             let (name, user) = (&new.name, &user.container);
             return Err(format!(
-                "container {user} began to use volume {name} before it was complete: choose another name, or remove both first"
+                "container {user} started using volume {name} before the copy was complete: choose \
+                 another name, or remove both first"
             ));
         }
         let written = new.clone();
@@ -144,14 +145,14 @@ async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
     let NewVolume { name, content, unfinished } = volume;
     let removed = match blocking(move || Ok(fs::read_dir(content)?.next().is_none())).await {
         Ok(true) => runtime.remove_volume(&name).await.map_err(|error| error.to_string()),
-        Ok(false) => Err("a container has written into it".to_owned()),
+        Ok(false) => Err("a container has written to it".to_owned()),
         Err(error) => Err(error.to_string()),
     };
     let Err(reason) = removed else { return };
-    tracing::warn!(volume = name, reason, "a copy was not completed, and its volume stays");
+    tracing::warn!(volume = name, reason, "the volume of an incomplete copy was left behind");
     if let Err(error) = blocking(move || remove(&unfinished)).await {
         let error = &error as &dyn std::error::Error;
-        tracing::warn!(volume = name, error, "an unfinished copy stays beside the volume");
+        tracing::warn!(volume = name, error, "an incomplete copy was left next to the volume");
     }
 }
 
@@ -177,7 +178,7 @@ async fn recover(node: &Node) -> Result<(), String> {
 /// Like `recover`. If it fails, the next copy tries again.
 pub(super) async fn recover_at_start(node: Arc<Node>) {
     if let Err(error) = node.has_recovered_copies.get_or_try_init(|| recover(&node)).await {
-        tracing::debug!(error, "unfinished copies of volumes cannot be looked for now");
+        tracing::debug!(error, "searching for incomplete volume copies failed");
     }
 }
 

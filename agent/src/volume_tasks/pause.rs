@@ -56,7 +56,7 @@ pub(super) async fn pause(node: &Node, container: &str) -> Result<Pause, String>
     let task = node.tracker.spawn(async move {
         let paused = match known.change(|ids| ids.insert(container.clone())).await {
             Ok(()) => runtime.pause(&container).await.map_err(|error| error.to_string()),
-            Err(error) => Err(format!("the agent's folder cannot be written: {error}")),
+            Err(error) => Err(format!("cannot write to the agent's data directory: {error}")),
         };
         if tell.send(paused.clone()).is_ok() && paused.is_ok() {
             let _is_dropped = released.await;
@@ -80,7 +80,7 @@ impl PausedContainers {
         let Ok(Ok(left)) = task::spawn_blocking(move || fs::read_to_string(file)).await else { return };
         self.lock().extend(left.lines().map(str::to_owned));
         for container in left.lines() {
-            tracing::warn!(container, "an earlier run of the agent left this container paused; it continues");
+            tracing::warn!(container, "an earlier run of the agent left this container paused; unpausing it");
             self.resume(&*runtime, container).await;
         }
     }
@@ -101,12 +101,12 @@ impl PausedContainers {
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(container, error, "a paused container does not continue; trying again");
+                    tracing::warn!(container, error, "unpausing a container failed; retrying");
                 }
             }
             time::sleep(TRY_AGAIN).await;
         }
-        tracing::error!(container, "this container stays paused; `docker unpause` lets it continue");
+        tracing::error!(container, "this container remains paused; resume it with `docker unpause`");
     }
 
     async fn change(&self, change: impl FnOnce(&mut BTreeSet<String>) -> bool) -> io::Result<()> {

@@ -42,7 +42,7 @@ pub(super) enum Event {
 pub(super) fn repository(wire: v1::VolumeRepository) -> Result<Repository, String> {
     let v1::VolumeRepository { location, password, s3 } = wire;
     if password.is_empty() {
-        return Err(format!("repository {location}: it needs a password"));
+        return Err(format!("repository {location}: a password is required"));
     }
     let s3 = s3.map(|v1::S3Access { endpoint, region, access_key_id, secret_access_key }| S3Access {
         endpoint,
@@ -87,7 +87,10 @@ fn not_started(program: &Path, error: &io::Error) -> String {
     let program = program.display();
     match error.kind() {
         io::ErrorKind::NotFound => {
-            format!("{program} is missing on this node: install it beside skein-agent, from the same package")
+            format!(
+                "{program} is missing on this node: install it in the same directory as skein-agent, \
+                from the same package"
+            )
         }
         _ => format!("{program} cannot be started: {error}"),
     }
@@ -145,7 +148,7 @@ impl Output {
                     }
                     return Ok(Event::Data(part.into()));
                 }
-                Err(_) => return Err("skein-volumes has another version than skein-agent".to_owned()),
+                Err(_) => return Err("skein-volumes and skein-agent have different versions".to_owned()),
             }
         }
     }
@@ -167,6 +170,6 @@ impl Output {
         };
         let complaint = (&mut self.complaint).await.unwrap_or_default();
         let separator = if complaint.is_empty() { "" } else { ": " };
-        format!("skein-volumes has ended without a result ({status}){separator}{complaint}")
+        format!("skein-volumes exited without a result ({status}){separator}{complaint}")
     }
 }

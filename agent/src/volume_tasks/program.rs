@@ -51,7 +51,7 @@ impl Program {
                 let error = &error as &dyn std::error::Error;
                 tracing::info!(
                     error,
-                    "a program for a backup was given up; it may still run in its container"
+                    "a backup command was abandoned; it may still be running in its container"
                 );
             }
         });
@@ -83,10 +83,7 @@ impl Program {
                 return Ok(());
             }
         }
-        Err(format!(
-            "`{}` has ended without a line of output, which says when the copy can begin",
-            self.words
-        ))
+        Err(format!("`{}` exited without printing the line that signals that the copy can start", self.words))
     }
 
     /// Reads its output until EOF.
@@ -108,13 +105,14 @@ impl Program {
         }
         self.read_all().await?;
         let code = self.runtime.exec_exit(&self.id).await;
-        let code = code.map_err(|error| format!("the end of `{}` is not known: {error}", self.words))?;
+        let code =
+            code.map_err(|error| format!("the exit status of `{}` is unknown: {error}", self.words))?;
         self.ender.disarm();
         if code == 0 {
             return Ok(());
         }
         let complaint = String::from_utf8_lossy(&self.complaint);
         let separator = if complaint.is_empty() { "" } else { ": " };
-        Err(format!("`{}` ended with exit code {code}{separator}{}", self.words, complaint.trim()))
+        Err(format!("`{}` exited with code {code}{separator}{}", self.words, complaint.trim()))
     }
 }

@@ -47,7 +47,7 @@ pub(super) async fn restore(
         return loaded.map(|()| Vec::new()).map_err(|reason| TaskFailure { reason, has_changed: true });
     }
     if volumes.is_empty() {
-        return Err("the task names no volumes to restore".to_owned().into());
+        return Err("the task does not specify any volumes to restore".to_owned().into());
     }
     check_all(node, &volumes).await?;
     let (targets, undo) = prepare(node, &volumes).await?;
@@ -72,7 +72,7 @@ async fn exchange_all(node: &Node, targets: &[Target]) -> Result<Vec<String>, Ta
             Err(mut reason) => {
                 if !moved_aside.is_empty() {
                     let others = moved_aside.join(", ");
-                    reason.push_str(&format!("; earlier content of other volumes is now in {others}"));
+                    reason.push_str(&format!("; the previous content of other volumes is now in {others}"));
                 }
                 // The folder is missing if its content could not be put back.
                 return Err(TaskFailure { reason, has_changed: done > 0 || !target.content.is_dir() });
@@ -146,12 +146,12 @@ async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<Target>) {
     for Target { name, unfinished, is_new, .. } in targets {
         if let Err(error) = blocking(move || remove(&unfinished)).await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(volume = name, error, "an unfinished restore stays beside the volume");
+            tracing::warn!(volume = name, error, "an incomplete restore was left next to the volume");
         }
         // It is empty, and would look like the data of a replica.
         if is_new && let Err(error) = runtime.remove_volume(&name).await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(volume = name, error, "an empty volume stays after a restore that failed");
+            tracing::warn!(volume = name, error, "a failed restore left an empty volume behind");
         }
     }
 }
@@ -216,7 +216,7 @@ async fn load_output(
     mut program: Program,
     progress: &watch::Sender<Progress>,
 ) -> Result<(), String> {
-    let mut input = program.take_input().ok_or("the program has no input")?;
+    let mut input = program.take_input().ok_or("the command has no stdin")?;
     let work = Work::Restore { backup, volumes: Vec::new() };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     let feed = async {

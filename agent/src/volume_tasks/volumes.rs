@@ -75,12 +75,15 @@ pub(super) async fn remove(node: &Node, name: &str) -> Result<(), String> {
     let volume = volumes.into_iter().find(|volume| volume.name == name);
     let volume = volume.ok_or_else(|| format!("node {on} has no volume {name}"))?;
     if let Some(user) = volume.users.first() {
-        return Err(format!("volume {name} is in use by container {}: remove that first", user.container));
+        return Err(format!(
+            "volume {name} is in use by container {}: remove the container first",
+            user.container
+        ));
     }
     if volume.owner != Some(owner) {
         return Err(format!(
             "volume {name} was not created by this agent: `docker volume rm {name}` removes it on node {on}"
         ));
     }
-    node.runtime.remove_volume(name).await.map_err(|error| format!("volume {name} stays: {error}"))
+    node.runtime.remove_volume(name).await.map_err(|error| format!("volume {name} was not removed: {error}"))
 }

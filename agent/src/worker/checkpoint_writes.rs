@@ -121,7 +121,8 @@ impl CheckpointWriter {
                     let error = &error as &dyn std::error::Error;
                     tracing::error!(
                         error,
-                        "saving the checkpoint failed; after a restart the agent would know only what the engine shows"
+                        "saving the checkpoint failed; after a restart the agent could recover state \
+                         only from the container engine"
                     );
                 }
                 // A full disk must not stop the node's work, so whatever waits for the write continues without it.

@@ -177,7 +177,7 @@ async fn hanging_programs_and_published_ports() {
     let (mut given, port) = probed(Probes { readiness: Some(Box::new(hanging)), ..Probes::default() }, &[]);
     node.run(&given).await;
     let waiting =
-        node.wait("the hanging program", |observed| observed.message.contains("no end within 300ms")).await;
+        node.wait("the hanging program", |observed| observed.message.contains("timed out after 300ms")).await;
     assert_eq!((waiting.progress.attempt, waiting.progress.phase), (1, Phase::Running));
     answer(port, "/").await;
     node.agent.stop().await;

@@ -285,14 +285,14 @@ async fn programs_in_the_container_make_backups_consistent() {
     };
     assert_eq!(site.run(load(&["cat"])).await, Ok(v1::VolumeTaskResult::default()));
     let failed = last_message(site.begin(load(&["false"])).await).await;
-    assert_eq!((failed.error.as_str(), failed.unchanged), ("`false` ended with exit code 1", false));
+    assert_eq!((failed.error.as_str(), failed.unchanged), ("`false` exited with code 1", false));
 
     let hold = |words: &[&str]| Some(Consistency::Hold(program(words)));
     site.back_up(hold(&["hold"])).await.unwrap();
     assert_eq!(site.backups().await, 2);
     for (consistency, expected) in [
-        (dump(&["false"]), "`false` ended with exit code 1"),
-        (hold(&["false"]), "`false` has ended without a line of output"),
+        (dump(&["false"]), "`false` exited with code 1"),
+        (hold(&["false"]), "`false` exited without printing the line"),
     ] {
         let reason = site.back_up(consistency).await.unwrap_err();
         assert!(reason.starts_with(expected), "{reason}");
@@ -309,7 +309,7 @@ async fn a_paused_container_continues_when_its_backup_is_cancelled() {
     site.until("a pause", |engine| !engine.paused().is_empty()).await;
     let second = site.begin(backup(None)).await;
     let reason = site.run(backup(None)).await.unwrap_err();
-    assert!(reason.starts_with("node n1 already works on 2 tasks with volumes"), "{reason}");
+    assert!(reason.starts_with("node n1 is already running 2 volume tasks"), "{reason}");
     drop(second);
     drop(stream);
     site.until("the end of the pause", |engine| engine.paused().is_empty()).await;
@@ -346,13 +346,13 @@ async fn an_agent_that_stops_takes_its_tasks_with_it() {
 async fn a_process_that_fails_is_explained() {
     let mut site = Site::start(Some("#!/bin/sh\necho 'out of memory' >&2\nexit 3\n")).await;
     let reason = site.back_up(Some(Consistency::Pause(v1::PauseContainer {}))).await.unwrap_err();
-    assert_eq!(reason, "skein-volumes has ended without a result (exit status: 3): out of memory");
+    assert_eq!(reason, "skein-volumes exited without a result (exit status: 3): out of memory");
     site.until("the end of the pause", |engine| engine.paused().is_empty()).await;
     fs::remove_file(site.folder.path().join("script")).unwrap();
     let reason = site.back_up(None).await.unwrap_err();
     assert!(
         reason.ends_with(
-            "script is missing on this node: install it beside skein-agent, from the same package"
+            "script is missing on this node: install it in the same directory as skein-agent, from the same package"
         )
     );
     site.agent.stop().await;

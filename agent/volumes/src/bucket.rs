@@ -90,7 +90,7 @@ impl Bucket {
         if name.is_empty()
             || folder.split('/').any(|part| part == ".." || (part.is_empty() && !folder.is_empty()))
         {
-            return Err(wrong("give s3://BUCKET/FOLDER"));
+            return Err(wrong("expected s3://BUCKET/PREFIX"));
         }
         let access = access.filter(|access| !access.access_key_id.is_empty());
         let access = access.ok_or_else(|| wrong("a bucket needs an access key"))?;
@@ -103,7 +103,7 @@ impl Bucket {
         let address = endpoint.parse().ok().filter(|url: &url::Url| url.has_host());
         let address = address.and_then(|url| Address::new(url, UrlStyle::Path, name.to_owned(), region).ok());
         Ok(Self(Arc::new(Access {
-            address: address.ok_or_else(|| wrong(&format!("{endpoint} is no URL of a server")))?,
+            address: address.ok_or_else(|| wrong(&format!("{endpoint} is not a valid server URL")))?,
             credentials: Credentials::new(access.access_key_id, access.secret_access_key),
             prefix: if folder.is_empty() { String::new() } else { format!("{folder}/") },
             http: http(),
@@ -160,7 +160,8 @@ impl Access {
                 list.sign(VALID_FOR)
             };
             let answer = self.call(&Method::GET, url, &Extra { answer: PAGE_BYTES, ..Extra::default() })?;
-            let page = Page::read(&answer).ok_or_else(|| io::Error::other("its server is no S3 server"))?;
+            let page =
+                Page::read(&answer).ok_or_else(|| io::Error::other("the endpoint is not an S3 server"))?;
             found.extend(page.contents.iter().filter_map(|object| match kind {
                 FileType::Config => (object.key == prefix).then(|| (Id::default(), size(object))),
                 _ => Some((object.key.rsplit('/').next()?.parse().ok()?, size(object))),
@@ -234,7 +235,7 @@ impl Access {
         }
         let said = String::from_utf8_lossy(&body);
         let code = said.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
-        let text = format!("its server answers {status}: {}", code.map_or("", |(code, _)| code));
+        let text = format!("the server responded with {status}: {}", code.map_or("", |(code, _)| code));
         let kind = match status {
             StatusCode::NOT_FOUND => Kind::NotFound,
             StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT => Kind::AlreadyExists,

@@ -13,7 +13,7 @@ use rustic_core::RusticError;
 pub(crate) fn explain(location: &str, error: &RusticError) -> String {
     if error.is_incorrect_password() {
         return format!(
-            "the password does not open the repository {location}: use the one that it was created with"
+            "wrong password for repository {location}: use the password that it was created with"
         );
     }
     let mut causes = iter::successors(Some(error as &(dyn Error + 'static)), |error| (*error).source());
@@ -29,11 +29,11 @@ pub(crate) fn explain(location: &str, error: &RusticError) -> String {
 fn advice(cause: &io::Error) -> String {
     let next = match cause.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some space, or keep fewer backups",
-        ErrorKind::ReadOnlyFilesystem => "mount it for writing on this node",
+        ErrorKind::ReadOnlyFilesystem => "mount it read-write on this node",
         ErrorKind::PermissionDenied => {
-            "let root write there (with NFS, the server must export it with no_root_squash)"
+            "give root write access (with NFS, the server must export it with no_root_squash)"
         }
-        ErrorKind::NotFound => "a file is missing; `restic check` finds what is damaged",
+        ErrorKind::NotFound => "a file is missing; run `restic check` to find corrupt data",
         _ => return cause.to_string(),
     };
     format!("{cause}: {next}")

@@ -33,13 +33,13 @@ impl Folder {
     pub(crate) fn open(location: &str) -> Result<Self, String> {
         let folder = Path::new(location);
         if !folder.is_absolute() {
-            return Err(format!("repository {location:?}: give an absolute folder"));
+            return Err(format!("repository {location:?}: expected an absolute directory path"));
         }
         match fs::metadata(folder) {
             Ok(found) if found.is_dir() => Ok(Self(folder.to_owned())),
-            Ok(_) => Err(format!("repository {location}: it is no folder")),
+            Ok(_) => Err(format!("repository {location}: not a directory")),
             Err(error) if error.kind() == Kind::NotFound => Err(format!(
-                "repository {location}: this node has no such folder; mount it, or create it if it is new"
+                "repository {location}: no such directory on this node; mount it, or create it if it is new"
             )),
             Err(error) => Err(format!("repository {location}: {error}")),
         }

@@ -40,7 +40,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Some(_) => {
-            eprintln!("skein-volumes: takes no arguments; skein-agent starts it for backups of volumes");
+            eprintln!("skein-volumes: takes no arguments; skein-agent starts it for volume backups");
             return WRONG_USAGE.into();
         }
     }

@@ -61,7 +61,7 @@ fn write_line(output: &mut impl Write, message: &FromProcess) -> io::Result<()> 
 fn read_line() -> io::Result<String> {
     let mut line = String::new();
     match io::stdin().read_line(&mut line)? {
-        0 => Err(io::Error::new(ErrorKind::UnexpectedEof, "the agent has ended the task")),
+        0 => Err(io::Error::new(ErrorKind::UnexpectedEof, "the agent canceled the task")),
         _ => Ok(line),
     }
 }
@@ -93,7 +93,7 @@ impl Read for Incoming {
         }
         let size = io::stdin().read(&mut buffer[..room])?;
         if size == 0 {
-            return Err(io::Error::new(ErrorKind::UnexpectedEof, "the agent has ended the task"));
+            return Err(io::Error::new(ErrorKind::UnexpectedEof, "the agent canceled the task"));
         }
         self.left -= size;
         Ok(size)
@@ -114,8 +114,8 @@ pub(crate) fn consent() -> Consent {
     });
     let answer = Mutex::new(answer);
     Box::new(move || {
-        send(&FromProcess::Copied).map_err(|error| format!("the agent does not answer: {error}"))?;
+        send(&FromProcess::Copied).map_err(|error| format!("the agent is not responding: {error}"))?;
         let answer = answer.lock().unwrap_or_else(PoisonError::into_inner);
-        answer.recv().map_err(|_| "the agent has ended the task".to_owned())
+        answer.recv().map_err(|_| "the agent canceled the task".to_owned())
     })
 }

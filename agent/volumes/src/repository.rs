@@ -109,7 +109,7 @@ impl Access {
     pub(crate) fn remove_abandoned(&self) {
         let Place::Folder(folder) = &self.place else { return };
         if let Err(error) = folder.remove_abandoned() {
-            eprintln!("unfinished files stay in {}: {error}", self.location);
+            eprintln!("incomplete files remain in {}: {error}", self.location);
         }
     }
 
@@ -130,7 +130,7 @@ impl Access {
     fn create(&self) -> RusticResult<Repository> {
         self.files.create()?;
         if !self.files.list(FileType::Pack)?.is_empty() {
-            let reason = "it has data but no file `config`; restore that file, or use another folder";
+            let reason = "it has data but no `config` file; restore that file, or use another directory";
             return Err(RusticError::new(rustic_core::ErrorKind::Repository, reason));
         }
         let keys = self.files.list(FileType::Key)?;

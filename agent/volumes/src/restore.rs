@@ -51,7 +51,7 @@ pub(crate) fn volumes(
 ) -> Result<Vec<Backup>, String> {
     let (repository, snapshot) = find(access, backup)?;
     if snapshots::is_content(&snapshot) {
-        return Err(format!("backup {backup} is the output of a program: restore it with `load`"));
+        return Err(format!("backup {backup} is the output of a command: restore it with `load`"));
     }
     access.progress.expect(snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed));
     for VolumeFolder { name, folder } in volumes {
@@ -88,9 +88,7 @@ pub(crate) fn content(access: &Access, backup: &str) -> Result<Vec<Backup>, Stri
 fn find(access: &Access, backup: &str) -> Result<(Indexed, SnapshotFile), String> {
     let missing = || {
         let location = &access.location;
-        format!(
-            "repository {location} has no backup {backup}: `skein volume backups` lists those that it has"
-        )
+        format!("repository {location} has no backup {backup}: list its backups with `skein volume backups`")
     };
     let repository = access.existing()?.ok_or_else(missing)?;
     let snapshots = snapshots::all(&repository).map_err(|error| access.explain(&error))?;
@@ -142,7 +140,7 @@ fn restore(
     thread::scope(|scope| {
         let threads: Vec<_> = (0..FILES_AT_ONCE).map(|_| scope.spawn(work)).collect();
         let ended = threads.into_iter().map(|thread| {
-            thread.join().unwrap_or_else(|_| Err(failed(folder, "a thread of skein-volumes has failed")))
+            thread.join().unwrap_or_else(|_| Err(failed(folder, "a skein-volumes thread failed")))
         });
         // Each thread has ended before the first error is returned.
         ended.collect::<Vec<_>>().into_iter().collect::<Result<(), String>>()

@@ -60,11 +60,11 @@ pub enum ClusterKeyError {
     Read { path: PathBuf, source: io::Error },
     #[error("the cluster key {} cannot be saved", .path.display())]
     Save { path: PathBuf, source: io::Error },
-    #[error("{} is no cluster key: create one with skein-master new-key FILE, and give every master the same", .path.display())]
+    #[error("{} is not a cluster key: create one with skein-master new-key FILE, and use the same key on every master", .path.display())]
     Malformed { path: PathBuf },
     #[error("{} can be read by other users of this machine: chmod 600 {}", .path.display(), .path.display())]
     Exposed { path: PathBuf },
-    #[error("the cluster key {} is locked: it opens with the unlock key that skein cluster lock printed", .path.display())]
+    #[error("the cluster key {} is locked: unlock it with the unlock key that skein cluster lock printed", .path.display())]
     Locked { path: PathBuf },
 }
 

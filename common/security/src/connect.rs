@@ -211,14 +211,14 @@ fn explained(refused: io::Error) -> io::Error {
     // Only masters expect one certain key.
     if *error == CertificateError::ApplicationVerificationFailure {
         return io::Error::other(
-            "the other master has another cluster key: if the key was replaced while one of the two was off, give that one \
-             the file cluster.key of the other",
+            "the other master has a different cluster key: if the key was rotated while one of the two \
+             was down, copy cluster.key to that master from the other",
         );
     }
     match issue_certificates::differing_clocks(error) {
         Some((here, there)) => io::Error::other(format!(
-            "the clocks differ too much: the one here says {here}, and the one of the master said {there} less than a day \
-             ago. Correct the wrong one"
+            "the clocks differ too much: the local clock reads {here}, and the master's clock read \
+             {there} less than a day ago. Correct the one that is wrong"
         )),
         None => refused,
     }

@@ -45,7 +45,10 @@ pub(crate) fn derive(secret: &[u8; 32], purpose: &str, salt: &[u8]) -> [u8; 32] 
 #[must_use]
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    assert!(SystemRandom::new().fill(&mut bytes).is_ok(), "the operating system has no random numbers");
+    assert!(
+        SystemRandom::new().fill(&mut bytes).is_ok(),
+        "the operating system's random number generator failed"
+    );
     bytes
 }
 

@@ -58,7 +58,8 @@ pub struct TokenText {
 /// The text is no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a complete token: it begins with skj_, skl_, skt_ or sku_, and a part may have been lost in copying"
+    "incomplete token: a token starts with skj_, skl_, skt_ or sku_; part of it may have been \
+     lost when it was copied"
 )]
 pub struct InvalidToken;
 

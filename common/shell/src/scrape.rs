@@ -43,13 +43,13 @@ async fn listen(address: SocketAddr) -> TcpListener {
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                tracing::info!(%address, "metrics are served");
+                tracing::info!(%address, "serving metrics");
                 return listener;
             }
             Err(error) => {
                 if !std::mem::replace(&mut is_said, true) {
                     let error = &error as &dyn Error;
-                    tracing::warn!(%address, error, "metrics cannot be served; trying on");
+                    tracing::warn!(%address, error, "serving metrics failed; retrying");
                 }
                 time::sleep(TRY_AGAIN).await;
             }
@@ -100,10 +100,10 @@ async fn answer(request: &Request<Incoming>, render: Render) -> Response<Full<By
     let (status, text) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics") => match spawn_blocking(move || render()).await {
             Ok(text) => (StatusCode::OK, text),
-            Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the figures cannot be told\n".to_owned()),
+            Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "cannot render the metrics\n".to_owned()),
         },
-        (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, "GET only\n".to_owned()),
-        _ => (StatusCode::NOT_FOUND, "there is /metrics\n".to_owned()),
+        (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, "not found; metrics are at /metrics\n".to_owned()),
     };
     let mut response = Response::new(Full::from(text));
     *response.status_mut() = status;

@@ -25,7 +25,7 @@ pub enum ConfigError {
     #[error("{}", .0.join("\n"))]
     Invalid(Vec<String>),
     /// The user asked for the manual pages instead of starting the program. Like help, this is not an error.
-    #[error("the manual pages are written")]
+    #[error("manual pages written")]
     ManualWritten,
 }
 
@@ -81,6 +81,8 @@ pub fn check_name(key: &str, name: &str, wrong: &mut Vec<String>) {
     let valid = (1..=MAX_NAME).contains(&name.len())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
     if !valid {
-        wrong.push(format!("{key}: {name:?} is not a name: 1 to {MAX_NAME} of a-z A-Z 0-9 _ . -"));
+        wrong.push(format!(
+            "{key}: {name:?} is not a valid name: use 1 to {MAX_NAME} characters from a-z A-Z 0-9 _ . -"
+        ));
     }
 }

@@ -34,7 +34,7 @@ pub fn ready() {
         tracing::warn!(
             socket = ?manager.socket,
             error = &error as &dyn Error,
-            "cannot tell systemd that this program has started"
+            "cannot notify systemd that this process has started"
         );
     }
 }
@@ -90,7 +90,7 @@ impl ServiceManager {
         let mut space = vec![MaybeUninit::uninit(); rights.size()];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !sockets.is_empty() && !control.push(rights) {
-            return Err(io::Error::other("no room for the sockets"));
+            return Err(io::Error::other("the control message buffer is too small for the sockets"));
         }
         sendmsg(&connection, &[IoSlice::new(message.as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
         Ok(())

@@ -33,13 +33,13 @@ impl AlertConfig {
         let mut found = Violations::default();
         check_labels("labels", &self.labels, &mut found);
         if self.rules.len() > MAX_RULES {
-            found.add("rules", format!("{} rules are more than {MAX_RULES}", self.rules.len()));
+            found.add("rules", format!("{} rules exceed the limit of {MAX_RULES}", self.rules.len()));
         }
         let mut names = BTreeSet::new();
         for (at, rule) in self.rules.iter().enumerate() {
             rule.check(&format!("rules[{at}]"), &mut found);
             if !names.insert(&rule.name) {
-                found.add(format!("rules[{at}].name"), format!("{:?} is there twice", rule.name));
+                found.add(format!("rules[{at}].name"), format!("{:?} is specified twice", rule.name));
             }
         }
         self.check_receivers(&mut found);
@@ -52,13 +52,16 @@ impl AlertConfig {
 
     fn check_receivers(&self, found: &mut Violations) {
         if self.receivers.len() > MAX_RECEIVERS {
-            found.add("receivers", format!("{} are more than {MAX_RECEIVERS}", self.receivers.len()));
+            found.add(
+                "receivers",
+                format!("{} entries exceed the limit of {MAX_RECEIVERS}", self.receivers.len()),
+            );
         }
         let mut names = BTreeSet::new();
         for (at, receiver) in self.receivers.iter().enumerate() {
             receiver.check(&format!("receivers[{at}]"), found);
             if !names.insert(&receiver.name) {
-                found.add(format!("receivers[{at}].name"), format!("{:?} is there twice", receiver.name));
+                found.add(format!("receivers[{at}].name"), format!("{:?} is specified twice", receiver.name));
             }
         }
     }
@@ -68,10 +71,11 @@ impl AlertConfig {
         let mut count = 0;
         check_route(&self.route, "route", &names, 0, &mut count, found);
         if count > MAX_ROUTES {
-            found.add("route", format!("{count} routes are more than {MAX_ROUTES}"));
+            found.add("route", format!("{count} routes exceed the limit of {MAX_ROUTES}"));
         }
         if !self.route.matchers.is_empty() {
-            found.add("route.matchers", "the first route takes every alert; matchers go into route.routes");
+            found
+                .add("route.matchers", "the root route matches every alert; put matchers under route.routes");
         }
         if self.route.receiver.is_empty() && !self.receivers.is_empty() {
             found.add("route.receiver", "is required when there are receivers");
@@ -101,7 +105,7 @@ fn check_route(
     }
     for (at, label) in route.group_by.iter().flatten().enumerate() {
         if label != "..." && wrong_label(label) {
-            found.add(format!("{field}.group_by[{at}]"), format!("{label:?} is not the name of a label"));
+            found.add(format!("{field}.group_by[{at}]"), format!("{label:?} is not a valid label name"));
         }
     }
     for (name, value, least) in [
@@ -110,7 +114,7 @@ fn check_route(
         ("repeat_interval", route.repeat_interval, SHORTEST_REPEAT),
     ] {
         if value.is_some_and(|value| value < least || value > LONGEST) {
-            found.add(format!("{field}.{name}"), format!("is not between {least:?} and {LONGEST:?}"));
+            found.add(format!("{field}.{name}"), format!("must be between {least:?} and {LONGEST:?}"));
         }
     }
     for (at, child) in route.routes.iter().enumerate() {
@@ -132,7 +136,7 @@ impl AlertRule {
         check_labels(&format!("{field}.annotations"), &self.annotations, found);
         for (name, value) in [("for", self.hold), ("keep_firing_for", self.keep_firing)] {
             if value > LONGEST {
-                found.add(format!("{field}.{name}"), format!("is more than {LONGEST:?}"));
+                found.add(format!("{field}.{name}"), format!("must be at most {LONGEST:?}"));
             }
         }
     }
@@ -144,7 +148,7 @@ impl Receiver {
             found.add(format!("{field}.name"), "a name is required");
         }
         if self.timeout.is_some_and(|timeout| timeout.is_zero() || timeout > Duration::from_mins(5)) {
-            found.add(format!("{field}.timeout"), "is not between 1ms and 5m");
+            found.add(format!("{field}.timeout"), "must be between 1ms and 5m");
         }
         match &self.kind {
             ReceiverKind::Webhook { url, .. } => check_url(&format!("{field}.webhook.url"), url, found),
@@ -163,7 +167,7 @@ impl Receiver {
                     found.add(&field, "is too long");
                 }
                 if !command.first().is_some_and(|program| program.starts_with('/')) {
-                    found.add(field, "begins with the absolute path of a program on the masters");
+                    found.add(field, "must start with the absolute path of an executable on the masters");
                 }
             }
         }
@@ -174,29 +178,29 @@ impl Receiver {
 fn check_url(field: &str, url: &str, found: &mut Violations) {
     let is_web = url.starts_with("http://") || url.starts_with("https://");
     if !is_web || url.len() > 2_048 || url.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        found.add(field, format!("{url:?} is not an address such as http://host:9093/path"));
+        found.add(field, format!("{url:?} is not a valid URL such as http://host:9093/path"));
     }
 }
 
 impl EmailTarget {
     fn check(&self, field: &str, found: &mut Violations) {
         if self.host.is_empty() || self.host.len() > 255 || self.host.contains(char::is_whitespace) {
-            found.add(format!("{field}.host"), "the name of a mail server is required");
+            found.add(format!("{field}.host"), "the host name of a mail server is required");
         }
         if !is_mailbox(&self.from) {
-            found.add(format!("{field}.from"), format!("{:?} is not an address", self.from));
+            found.add(format!("{field}.from"), format!("{:?} is not a valid address", self.from));
         }
         if self.to.is_empty() || self.to.len() > MAX_WORDS {
             found.add(format!("{field}.to"), "1 to 64 addresses are required");
         }
         for (at, to) in self.to.iter().enumerate().filter(|(_, to)| !is_mailbox(to)) {
-            found.add(format!("{field}.to[{at}]"), format!("{to:?} is not an address"));
+            found.add(format!("{field}.to[{at}]"), format!("{to:?} is not a valid address"));
         }
         if self.username.is_empty() != self.password_file.is_empty() {
-            found.add(format!("{field}.password_file"), "username and password_file belong together");
+            found.add(format!("{field}.password_file"), "username and password_file must be set together");
         }
         if !self.username.is_empty() && self.security == EmailSecurity::None {
-            found.add(format!("{field}.security"), "a password is not sent without TLS");
+            found.add(format!("{field}.security"), "password authentication requires TLS");
         }
     }
 }
@@ -220,28 +224,31 @@ impl Inhibition {
             }
         }
         for (at, label) in self.equal.iter().enumerate().filter(|(_, label)| wrong_label(label)) {
-            found.add(format!("{field}.equal[{at}]"), format!("{label:?} is not the name of a label"));
+            found.add(format!("{field}.equal[{at}]"), format!("{label:?} is not a valid label name"));
         }
     }
 }
 
 fn check_labels(field: &str, labels: &LabelSet, found: &mut Violations) {
     if labels.len() > MAX_LABELS {
-        found.add(field, format!("{} are more than {MAX_LABELS}", labels.len()));
+        found.add(field, format!("{} entries exceed the limit of {MAX_LABELS}", labels.len()));
     }
     for (name, value) in labels {
         if wrong_label(name) || name.starts_with("__") {
-            found.add(format!("{field}.{name}"), "is not a name: letters, digits and _, no digit first");
+            found.add(
+                format!("{field}.{name}"),
+                "is not a valid name: use letters, digits and _, and do not start with a digit",
+            );
         }
         if value.len() > MAX_ANNOTATION {
-            found.add(format!("{field}.{name}"), format!("is longer than {MAX_ANNOTATION}"));
+            found.add(format!("{field}.{name}"), format!("is longer than {MAX_ANNOTATION} bytes"));
         }
     }
 }
 
 pub(super) fn check_matchers(field: &str, matchers: &[String], found: &mut Violations) {
     if matchers.len() > MAX_LABELS {
-        found.add(field, format!("{} are more than {MAX_LABELS}", matchers.len()));
+        found.add(field, format!("{} entries exceed the limit of {MAX_LABELS}", matchers.len()));
     }
     for (at, text) in matchers.iter().enumerate() {
         if let Err(why) = matcher(text) {

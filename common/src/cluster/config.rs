@@ -92,7 +92,7 @@ pub struct RebalanceConfig {
 pub struct Weight(pub u64);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no weight: use a number from 0 to 10^15 with at most three decimals")]
+#[error("{0:?} is not a valid weight: use a number from 0 to 10^15 with at most three decimals")]
 pub struct ParseWeightError(String);
 
 impl Weight {
@@ -171,7 +171,7 @@ impl NetworkingConfig {
         let field = "config.networking.service_addresses";
         if !Self::PREFIXES.contains(&network.prefix()) {
             let (least, most) = (Self::PREFIXES.start(), Self::PREFIXES.end());
-            found.add(field, format!("{network}: between /{least} and /{most} are allowed"));
+            found.add(field, format!("{network}: the prefix length must be between /{least} and /{most}"));
         } else if base.is_loopback()
             || base.is_multicast()
             || base.octets()[0] == 0
@@ -265,7 +265,9 @@ impl ClusterConfig {
         let mut found = Violations::default();
         let scheduling = &self.scheduling;
         if let Some(gap) = scheduling.preemption_gap.filter(|gap| !(1..=MAX_PRIORITY).contains(gap)) {
-            let text = format!("{gap} is not between 1 and {MAX_PRIORITY}: equals never give way");
+            let text = format!(
+                "{gap} is not between 1 and {MAX_PRIORITY}: instances of equal priority never preempt each other"
+            );
             found.add("config.scheduling.preemption_gap", text);
         }
         let weights = &scheduling.weights;
@@ -277,7 +279,7 @@ impl ClusterConfig {
         ] {
             if let Some(weight) = weight.filter(|weight| *weight > MAX_WEIGHT) {
                 let field = format!("config.scheduling.weights.{name}");
-                found.add(field, format!("{weight} is more than {MAX_WEIGHT}"));
+                found.add(field, format!("{weight} exceeds the maximum of {MAX_WEIGHT}"));
             }
         }
         scheduling.rebalance.check(&mut found);
@@ -313,7 +315,10 @@ impl RebalanceConfig {
             found.add(field("min_gain_percent"), text);
         }
         if self.max_moves == Some(0) {
-            found.add(field("max_moves"), "0 would never move anything: set enabled to false instead");
+            found.add(
+                field("max_moves"),
+                "must be greater than 0; to disable rebalancing, set enabled to false",
+            );
         }
     }
 }

@@ -51,12 +51,12 @@ impl VolumeBackupConfig {
         let is_place =
             |text: &String| text.starts_with('/') || text.strip_prefix("s3://").is_some_and(has_bucket);
         if let Some(location) = self.location.as_ref().filter(|location| !is_place(location)) {
-            let text = format!("{location:?} is neither an absolute folder nor s3://BUCKET/FOLDER");
+            let text = format!("{location:?} must be an absolute directory path or s3://BUCKET/PREFIX");
             found.add("config.volume_backups.location", text);
         }
         let is_url = |text: &String| text.starts_with("https://") || text.starts_with("http://");
         if let Some(endpoint) = self.s3_endpoint.as_ref().filter(|endpoint| !is_url(endpoint)) {
-            let text = format!("{endpoint:?} is no URL: it begins with https:// or http://");
+            let text = format!("{endpoint:?} is not a valid URL: it must start with https:// or http://");
             found.add("config.volume_backups.s3_endpoint", text);
         }
     }

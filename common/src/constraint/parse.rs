@@ -15,26 +15,26 @@ const MAX_PATTERN: usize = 1_024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseConstraintError {
     #[error(
-        "{0:?} is not a constraint: write KEY == VALUE, or one of !=, in, notin, exists, !exists, regex, <, <=, >, >= and \
-         version instead of =="
+        "{0:?} is not a valid constraint: use KEY == VALUE, or one of !=, in, notin, exists, !exists, \
+         regex, <, <=, >, >= and version instead of =="
     )]
     Shape(String),
     #[error(
-        "{0:?} is not a property of nodes: use node.id, node.hostname, node.ip, node.role, node.platform.os, \
-         node.platform.arch, node.pool or node.labels.NAME"
+        "{0:?} is not a node property: use node.id, node.hostname, node.ip, node.role, \
+         node.platform.os, node.platform.arch, node.pool or node.labels.NAME"
     )]
     Key(String),
-    #[error("{0:?} is not a role: write node.role == manager or node.role == worker")]
+    #[error("{0:?} is not a role: use node.role == manager or node.role == worker")]
     Role(String),
-    #[error("{text:?} is not a regular expression: {reason}")]
+    #[error("{text:?} is not a valid regular expression: {reason}")]
     Regex { text: String, reason: String },
     #[error("{0:?} is not a number")]
     Number(String),
-    #[error("{0:?} is not a version range: write for example >= 1.2, < 2")]
+    #[error("{0:?} is not a version range such as >= 1.2, < 2")]
     Version(String),
-    #[error("{0:?} is not a network: write for example 10.0.0.0/8")]
+    #[error("{0:?} is not a network such as 10.0.0.0/8")]
     Network(String),
-    #[error("{0:?} is not a list: write (A, B)")]
+    #[error("{0:?} is not a list such as (A, B)")]
     List(String),
 }
 

@@ -163,7 +163,7 @@ impl FromStr for Selector {
         reader.space();
         match reader.rest().chars().next() {
             None => Ok(selector),
-            Some(letter) => Err(reader.error(format!("{letter:?} is not expected here"))),
+            Some(letter) => Err(reader.error(format!("unexpected {letter:?}"))),
         }
     }
 }
@@ -217,12 +217,12 @@ impl<'a> Reader<'a> {
                     return Err(self.error(format!("more than {MAX_MATCHERS} labels")));
                 }
                 if !self.takes(",") && !self.rest().starts_with('}') {
-                    return Err(self.error("`,` or `}` is expected here"));
+                    return Err(self.error("expected `,` or `}`"));
                 }
             }
         }
         if selector.name.is_empty() && selector.matchers.is_empty() {
-            return Err(self.error("a name or {label=\"value\"} is expected here"));
+            return Err(self.error("expected a name or {label=\"value\"}"));
         }
         Ok(selector)
     }
@@ -230,11 +230,11 @@ impl<'a> Reader<'a> {
     fn matcher(&mut self) -> Result<Matcher, ParseSelectorError> {
         let label = self.word("_");
         if label.is_empty() {
-            return Err(self.error("the name of a label is expected here"));
+            return Err(self.error("expected a label name"));
         }
         let ops = [MatchOp::Matches, MatchOp::NotMatches, MatchOp::NotEqual, MatchOp::Equal];
         let Some(op) = ops.into_iter().find(|op| self.takes(op.symbol())) else {
-            return Err(self.error("one of = != =~ !~ is expected here"));
+            return Err(self.error("expected one of = != =~ !~"));
         };
         self.space();
         let start = self.at;
@@ -246,7 +246,7 @@ impl<'a> Reader<'a> {
         let mut letters = self.rest().char_indices();
         let quote = match letters.next() {
             Some((_, quote @ ('"' | '\''))) => quote,
-            _ => return Err(self.error("a value in quotes is expected here")),
+            _ => return Err(self.error("expected a quoted value")),
         };
         let mut value = String::new();
         while let Some((at, letter)) = letters.next() {
@@ -266,7 +266,7 @@ impl<'a> Reader<'a> {
                 letter => value.push(letter),
             }
         }
-        Err(self.error("this value does not end"))
+        Err(self.error("unterminated string"))
     }
 }
 
@@ -303,13 +303,13 @@ mod tests {
         for (text, column, reason) in [
             ("", 1, "a name"),
             ("{}", 3, "a name"),
-            ("up{", 4, "name of a label"),
+            ("up{", 4, "a label name"),
             ("up{a}", 5, "one of = != =~ !~"),
-            ("up{a=b}", 6, "in quotes"),
-            ("up{a=\"b", 6, "does not end"),
+            ("up{a=b}", 6, "a quoted value"),
+            ("up{a=\"b", 6, "unterminated string"),
             ("up{a=~\"(\"}", 7, "no pattern"),
             ("up{a=\"b\" c=\"d\"}", 10, "`,` or `}`"),
-            ("up + 1", 4, "'+' is not expected"),
+            ("up + 1", 4, "unexpected '+'"),
             ("9up", 1, "a name"),
             ("é", 1, "a name"),
         ] {

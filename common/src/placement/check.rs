@@ -12,10 +12,13 @@ impl PlacementPolicy {
     /// Adds all violations.
     pub fn check(&self, found: &mut Violations) {
         if self.priority > MAX_PRIORITY {
-            found.add("spec.placement.priority", format!("{} is more than {MAX_PRIORITY}", self.priority));
+            found.add(
+                "spec.placement.priority",
+                format!("{} exceeds the maximum of {MAX_PRIORITY}", self.priority),
+            );
         }
         if self.max_replicas_per_node == Some(0) {
-            found.add("spec.placement.max_replicas_per_node", "at least 1 is required");
+            found.add("spec.placement.max_replicas_per_node", "must be at least 1");
         }
         for (name, count) in [
             ("constraints", self.constraints.len()),
@@ -26,7 +29,10 @@ impl PlacementPolicy {
             ("tolerations", self.tolerations.len()),
         ] {
             if count > MAX_RULES {
-                found.add(format!("spec.placement.{name}"), format!("{count} are more than {MAX_RULES}"));
+                found.add(
+                    format!("spec.placement.{name}"),
+                    format!("{count} entries exceed the limit of {MAX_RULES}"),
+                );
             }
         }
         self.check_rules(found);
@@ -38,19 +44,22 @@ impl PlacementPolicy {
         for (position, spread) in self.spread.iter().enumerate() {
             let field = |name: &str| format!("spec.placement.spread[{position}].{name}");
             if spread.max_skew == 0 {
-                found.add(field("max_skew"), "at least 1 is required");
+                found.add(field("max_skew"), "must be at least 1");
             }
             if !keys.insert(&spread.key) {
-                found.add(field("key"), format!("{} is spread over twice", spread.key));
+                found.add(field("key"), format!("{} is used in two spread rules", spread.key));
             }
         }
         for (position, affinity) in self.affinities.iter().enumerate() {
             let field = |name: &str| format!("spec.placement.affinities[{position}].{name}");
             if affinity.service.is_empty() {
-                found.add(field("service"), "the name of a service is required");
+                found.add(field("service"), "a service name is required");
             }
             if affinity.weight.is_some_and(|weight| weight == 0 || weight > MAX_WEIGHT) {
-                found.add(field("weight"), format!("1 to {MAX_WEIGHT}, or absent when it is required"));
+                found.add(
+                    field("weight"),
+                    format!("must be between 1 and {MAX_WEIGHT}; omit it for a required rule"),
+                );
             }
         }
         for (position, toleration) in self.tolerations.iter().enumerate() {
@@ -65,15 +74,15 @@ impl PlacementPolicy {
         for (position, request) in self.generic.iter().enumerate() {
             let field = |name: &str| format!("spec.placement.generic[{position}].{name}");
             if request.name.is_empty() {
-                found.add(field("name"), "the name of a resource is required, for example gpu");
+                found.add(field("name"), "a resource name is required, for example gpu");
             } else if !names.insert(request.name.as_str()) {
-                found.add(field("name"), format!("{} is asked for twice", request.name));
+                found.add(field("name"), format!("{} is requested twice", request.name));
             }
             if request.count == 0 {
-                found.add(field("count"), "at least 1 is required");
+                found.add(field("count"), "must be at least 1");
             }
             if request.millis == 0 || request.millis > WHOLE_MILLIS {
-                found.add(field("millis"), format!("1 to {WHOLE_MILLIS} thousandths of a device"));
+                found.add(field("millis"), format!("must be 1 to {WHOLE_MILLIS} thousandths of a device"));
             }
         }
     }

@@ -21,7 +21,8 @@ impl PoolSpec {
             && self.name.starts_with(|c: char| c.is_ascii_alphanumeric());
         if !named {
             let text = format!(
-                "{:?} is not a name: 1 to {MAX_NAME} of a-z A-Z 0-9 _ . -, the first a letter or digit",
+                "{:?} is not a valid name: use 1 to {MAX_NAME} characters from a-z A-Z 0-9 _ . -, \
+                 starting with a letter or digit",
                 self.name
             );
             found.add("spec.name", text);
@@ -31,17 +32,20 @@ impl PoolSpec {
         self.template.check(&self.provider, &mut found);
         self.pace.check(&mut found);
         if self.cost_milli > MAX_COST_MILLI {
-            found.add("spec.cost_milli", format!("{} is more than {MAX_COST_MILLI}", self.cost_milli));
+            found.add(
+                "spec.cost_milli",
+                format!("{} exceeds the maximum of {MAX_COST_MILLI}", self.cost_milli),
+            );
         }
         found
     }
 
     fn check_sizes(&self, found: &mut Violations) {
         if self.max == 0 || self.max > MAX_POOL_NODES {
-            found.add("spec.max", format!("{} is not from 1 to {MAX_POOL_NODES}", self.max));
+            found.add("spec.max", format!("{} is not between 1 and {MAX_POOL_NODES}", self.max));
         }
         if self.min > self.max {
-            found.add("spec.min", format!("{} is more than max, which is {}", self.min, self.max));
+            found.add("spec.min", format!("{} is greater than max ({})", self.min, self.max));
         }
         let (limits, capacity) = (&self.limits, self.template.capacity);
         for (name, limit, each) in [
@@ -50,7 +54,8 @@ impl PoolSpec {
         ] {
             let least = each.saturating_mul(u64::from(self.min.max(1)));
             if let Some(limit) = limit.filter(|limit| *limit < least) {
-                let text = format!("{limit} is less than the {least} of the fewest nodes it may have");
+                let text =
+                    format!("{limit} is less than the {least} that the pool needs at its minimum size");
                 found.add(format!("spec.limits.{name}"), text);
             }
         }
@@ -58,7 +63,7 @@ impl PoolSpec {
             [("added_per_hour", limits.added_per_hour), ("removed_per_hour", limits.removed_per_hour)]
         {
             if budget == Some(0) {
-                found.add(format!("spec.limits.{name}"), "0 would never act: leave it out for no bound");
+                found.add(format!("spec.limits.{name}"), "must be greater than 0; omit it for no limit");
             }
         }
     }
@@ -92,10 +97,7 @@ impl ProviderSpec {
 /// Only programs that an operator has put into the providers' folder may run.
 fn check_command(field: &str, command: &[String], found: &mut Violations) {
     let Some(program) = command.first() else {
-        found.add(
-            field,
-            "the program to run is required: a file name in the providers' folder of the masters",
-        );
+        found.add(field, "an executable is required: a file name in the masters' provider directory");
         return;
     };
     let plain = !program.is_empty()
@@ -103,13 +105,13 @@ fn check_command(field: &str, command: &[String], found: &mut Violations) {
         && program.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
     if !plain {
         let text = format!(
-            "{program:?} is not a file name: programs are run from the providers' folder of the masters \
-             (skein-master run --provider-dir), so no path is taken"
+            "{program:?} must be a file name, not a path: executables are run from the masters' \
+             provider directory (skein-master run --provider-dir)"
         );
         found.add(field, text);
     }
     if command.len() > MAX_ARGUMENTS || command.iter().any(|word| word.contains('\0')) {
-        found.add(field, format!("at most {MAX_ARGUMENTS} words, none with a zero byte"));
+        found.add(field, format!("must have at most {MAX_ARGUMENTS} arguments, none containing a NUL byte"));
     }
 }
 
@@ -119,18 +121,18 @@ impl NodeTemplate {
         let may_be_told = matches!(provider, ProviderSpec::ExternalGrpc(_) | ProviderSpec::Static);
         let capacity = self.capacity;
         if !may_be_told && (capacity.cpu_millis == 0 || capacity.memory_bytes == 0) {
-            let text = "cpu and memory of a node are required: placement is tried on it before it exists";
+            let text = "a node's cpu and memory are required: they are used to simulate placement before the node exists";
             found.add("spec.template.capacity", text);
         }
         let told = capacity.cpu_millis > 0 || capacity.memory_bytes > 0;
         if told && capacity.lacking(self.reserved).is_some() {
-            found.add("spec.template.reserved", "is more than the capacity");
+            found.add("spec.template.reserved", "exceeds the capacity");
         }
         for name in self.labels.keys() {
             if name.is_empty() {
                 found.add("spec.template.labels", "a label needs a name");
             } else if name == POOL_LABEL {
-                found.add("spec.template.labels", format!("{POOL_LABEL} is the pool's own"));
+                found.add("spec.template.labels", format!("{POOL_LABEL} is reserved for the pool"));
             }
         }
         for (position, resource) in self.generic.iter().enumerate() {
@@ -153,12 +155,12 @@ impl PoolPace {
             ("backoff", self.backoff, Duration::from_millis(100)),
         ] {
             if let Some(given) = given.filter(|given| *given < least || *given > LONGEST) {
-                let text = format!("{given:?} is not from {least:?} to 30 days");
+                let text = format!("{given:?} is not between {least:?} and 30 days");
                 found.add(format!("spec.pace.{name}"), text);
             }
         }
         if let Some(percent) = self.headroom_percent.filter(|percent| *percent > 99) {
-            found.add("spec.pace.headroom_percent", format!("{percent} is not from 0 to 99"));
+            found.add("spec.pace.headroom_percent", format!("{percent} is not between 0 and 99"));
         }
     }
 }

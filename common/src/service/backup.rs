@@ -129,23 +129,26 @@ impl BackupPolicy {
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     let Some(policy) = &spec.backup else { return };
     if spec.mode.is_job() {
-        found.add("spec.backup", "a job ends: back up the service that keeps the data");
+        found.add("spec.backup", "a job cannot be backed up: back up the service that stores the data");
     }
     if policy.cron.len() > MAX_LINE {
-        found.add("spec.backup.cron", format!("more than {MAX_LINE} characters"));
+        found.add("spec.backup.cron", format!("must be at most {MAX_LINE} characters long"));
     }
     let BackupKeep { last, daily, weekly, monthly } = policy.keep;
     if [last, daily, weekly, monthly].iter().all(|count| *count == 0) {
-        found.add("spec.backup.keep", "no backup would be kept: set at least one number");
+        found.add("spec.backup.keep", "no backup would be kept: set at least one retention count");
     }
     if [last, daily, weekly, monthly].iter().any(|count| *count > MAX_KEPT) {
-        found.add("spec.backup.keep", format!("a number is more than {MAX_KEPT}"));
+        found.add("spec.backup.keep", format!("each count must be at most {MAX_KEPT}"));
     }
     if policy.on_node_loss.is_some() && spec.mode.is_per_node() {
-        let text = "each instance of a global service belongs to its node, so none can go on elsewhere";
+        let text = "instances of a global service are bound to their nodes and cannot fail over";
         found.add("spec.backup.on_node_loss", text);
     } else if policy.on_node_loss.is_some() && policy.cron.is_empty() {
-        found.add("spec.backup.on_node_loss", "needs a schedule: without one, the last backup may be old");
+        found.add(
+            "spec.backup.on_node_loss",
+            "requires a schedule: without one, the last backup may be stale",
+        );
     }
     check_volumes(spec, policy, found);
     check_programs(&policy.method, found);
@@ -161,7 +164,7 @@ fn check_volumes(spec: &ServiceSpec, policy: &BackupPolicy, found: &mut Violatio
     }
     match policy.method {
         BackupMethod::Dump { .. } if !policy.volumes.is_empty() => {
-            found.add("spec.backup.volumes", "the output of dump is the backup: leave volumes out");
+            found.add("spec.backup.volumes", "the output of dump is the backup: omit volumes");
         }
         BackupMethod::Dump { .. } => {}
         _ if !mounts.iter().any(Mount::is_local_volume) => {
@@ -180,7 +183,7 @@ fn check_programs(method: &BackupMethod, found: &mut Violations) {
     };
     for (name, command) in programs {
         if is_missing(command) {
-            found.add(format!("spec.backup.{name}"), "a program is required");
+            found.add(format!("spec.backup.{name}"), "a command is required");
         }
     }
 }
@@ -233,7 +236,9 @@ mod tests {
         empty.container.mounts.clear();
         assert_eq!(empty.violations().0[0].field, "spec.backup");
         let job = ServiceSpec { mode: Mode::GlobalJob, ..spec(none()) };
-        assert!(job.violations().0.iter().any(|one| one.description.starts_with("a job ends")));
+        assert!(
+            job.violations().0.iter().any(|one| one.description.starts_with("a job cannot be backed up"))
+        );
     }
 
     #[test]

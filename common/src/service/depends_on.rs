@@ -34,17 +34,20 @@ pub enum DependencyCondition {
 
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     if spec.depends_on.len() > MAX_DEPENDENCIES {
-        found.add("spec.depends_on", format!("{} are more than {MAX_DEPENDENCIES}", spec.depends_on.len()));
+        found.add(
+            "spec.depends_on",
+            format!("{} entries exceed the limit of {MAX_DEPENDENCIES}", spec.depends_on.len()),
+        );
     }
     let mut seen = BTreeSet::new();
     for (position, dependency) in spec.depends_on.iter().enumerate() {
         let field = || format!("spec.depends_on[{position}].service");
         if dependency.service.is_empty() {
-            found.add(field(), "the name of a service is required");
+            found.add(field(), "a service name is required");
         } else if dependency.service == spec.name {
-            found.add(field(), "a service cannot wait for itself");
+            found.add(field(), "a service cannot depend on itself");
         } else if !seen.insert(dependency.service.as_str()) {
-            found.add(field(), format!("{} is named twice", dependency.service));
+            found.add(field(), format!("{} is listed twice", dependency.service));
         }
     }
 }

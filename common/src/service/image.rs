@@ -10,7 +10,7 @@ const ID_LENGTH: usize = 64;
 /// Returns the error in an image reference; `None` when an engine would accept it.
 #[must_use]
 pub fn wrong_image(reference: &str) -> Option<String> {
-    let wrong = |what: &str| Some(format!("{reference:?} is not an image reference: {what}"));
+    let wrong = |what: &str| Some(format!("{reference:?} is not a valid image reference: {what}"));
     let (rest, digest) = match reference.split_once('@') {
         Some((rest, digest)) => (rest, Some(digest)),
         None => (reference, None),
@@ -21,37 +21,38 @@ pub fn wrong_image(reference: &str) -> Option<String> {
         _ => (rest, None),
     };
     if name.is_empty() {
-        return wrong("write a name, such as nginx:1.27");
+        return wrong("specify a name, such as nginx:1.27");
     }
     if tag == Some("") {
-        return wrong("the tag behind the colon is missing");
+        return wrong("the tag after the colon is missing");
     }
     if !tag.is_none_or(is_tag) {
-        return wrong("a tag has letters, digits, _, . and -");
+        return wrong("a tag may contain only letters, digits, _, . and -");
     }
     if !digest.is_none_or(is_digest) {
-        return wrong("a digest has the form sha256:HEX");
+        return wrong("a digest must have the form sha256:HEX");
     }
     let (registry, path) = match name.split_once('/') {
         Some((first, path)) if is_registry(first) => (Some(first), path),
         _ => (None, name),
     };
     if !registry.is_none_or(is_host) {
-        return wrong("the registry in front of the first / is not HOST or HOST:PORT");
+        return wrong("the registry before the first / must be HOST or HOST:PORT");
     }
     if name.len() > MAX_NAME {
         return wrong("the name is longer than 255 characters");
     }
     if path.chars().any(|c| c.is_ascii_uppercase()) {
-        return wrong("names have small letters only");
+        return wrong("the name must be lowercase");
     }
     if !path.split('/').all(is_component) {
         return wrong(
-            "between slashes a name has small letters and digits, and single . or _, __ or - between them",
+            "each path component must consist of lowercase letters and digits, separated by a single . \
+             or _, by __, or by -",
         );
     }
     if registry.is_none() && name.len() == ID_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return wrong("the id of an image is known on one node only: write its name");
+        return wrong("an image id is local to one node: use the image name");
     }
     None
 }
@@ -128,22 +129,22 @@ mod tests {
             assert_eq!(wrong_image(good), None, "{good}");
         }
         for (bad, reason) in [
-            ("", "write a name"),
-            (":1", "write a name"),
-            ("shop/app:", "the tag behind the colon is missing"),
-            ("Shop/App:1", "small letters only"),
-            ("App", "small letters only"),
-            ("a b", "between slashes"),
-            ("app:1 2", "a tag has"),
-            ("app:.x", "a tag has"),
-            ("/app", "between slashes"),
-            ("team//app", "between slashes"),
-            ("a..b", "between slashes"),
-            ("app-", "between slashes"),
+            ("", "specify a name"),
+            (":1", "specify a name"),
+            ("shop/app:", "the tag after the colon is missing"),
+            ("Shop/App:1", "must be lowercase"),
+            ("App", "must be lowercase"),
+            ("a b", "each path component"),
+            ("app:1 2", "a tag may contain"),
+            ("app:.x", "a tag may contain"),
+            ("/app", "each path component"),
+            ("team//app", "each path component"),
+            ("a..b", "each path component"),
+            ("app-", "each path component"),
             ("-x.example/app", "the registry"),
-            ("nginx@sha256:12", "a digest has"),
-            (&"0a".repeat(32), "the id of an image"),
-            ("\u{201c}nginx\u{201d}", "between slashes"),
+            ("nginx@sha256:12", "a digest must have"),
+            (&"0a".repeat(32), "an image id"),
+            ("\u{201c}nginx\u{201d}", "each path component"),
         ] {
             assert!(
                 wrong_image(bad).is_some_and(|found| found.contains(reason)),

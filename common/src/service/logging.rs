@@ -21,7 +21,7 @@ pub struct Logging {
 impl Logging {
     pub(super) fn check(&self, found: &mut Violations) {
         if self.driver.contains(|c: char| c.is_whitespace() || c.is_control()) {
-            let description = format!("{:?} is not the name of a log driver, such as json-file", self.driver);
+            let description = format!("{:?} is not a log driver name such as json-file", self.driver);
             found.add("spec.container.logging.driver", description);
         }
         if self.options.keys().any(String::is_empty) {

@@ -94,7 +94,7 @@ impl MountOptions {
             MountKind::Tmpfs => of_bind || of_volume,
         };
         if misplaced {
-            found.add(field, "an option of another kind of mount is set");
+            found.add(field, "an option for a different mount type is set");
         }
         if of_bind && !PROPAGATIONS.contains(&self.propagation.as_str()) {
             let known = PROPAGATIONS.join(", ");
@@ -108,7 +108,8 @@ impl MountOptions {
             );
         }
         if self.mode > 0o7777 {
-            found.add(format!("{field}.mode"), format!("{:o} (octal) is more than 7777", self.mode));
+            found
+                .add(format!("{field}.mode"), format!("{:o} (octal) exceeds the maximum of 7777", self.mode));
         }
     }
 }

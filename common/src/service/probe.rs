@@ -149,7 +149,7 @@ impl Probe {
             }
         }
         if kind != ProbeKind::Readiness && self.successes > 1 {
-            found.add(field("successes"), "only a readiness probe needs more than 1");
+            found.add(field("successes"), "only a readiness probe can use a value greater than 1");
         }
         self.test.check(&field, found);
     }
@@ -179,7 +179,7 @@ impl ProbeTest {
     fn check(&self, field: &impl Fn(&str) -> String, found: &mut Violations) {
         let name = self.name();
         if self.port() == Some(0) {
-            found.add(field(&format!("{name}.port")), "a port of the container, 1 to 65535, is required");
+            found.add(field(&format!("{name}.port")), "a container port between 1 and 65535 is required");
         }
         match self {
             Self::Http { path, headers, .. } => {
@@ -193,7 +193,7 @@ impl ProbeTest {
                 found.add(field("grpc.service"), format!("longer than {MAX_TEXT} bytes"));
             }
             Self::Exec(words) if words.first().is_none_or(String::is_empty) => {
-                found.add(field("exec"), "a program is required");
+                found.add(field("exec"), "a command is required");
             }
             Self::Exec(words) if words.iter().map(String::len).sum::<usize>() > MAX_TEXT => {
                 found.add(field("exec"), format!("longer than {MAX_TEXT} bytes"));
@@ -206,15 +206,15 @@ impl ProbeTest {
 /// Header names are tokens of RFC 9110. A line break in a value would inject another header.
 fn check_headers(headers: &BTreeMap<String, String>, field: &str, found: &mut Violations) {
     if headers.len() > MAX_HEADERS {
-        found.add(field, format!("{} headers, more than {MAX_HEADERS}", headers.len()));
+        found.add(field, format!("{} headers exceed the limit of {MAX_HEADERS}", headers.len()));
     }
     for (name, value) in headers {
         let token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
         if name.is_empty() || !name.chars().all(token) || name.len() > MAX_TEXT {
-            found.add(field, format!("{name:?} is not the name of a header"));
+            found.add(field, format!("{name:?} is not a valid header name"));
         }
         if value.len() > MAX_TEXT || !value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
-            found.add(field, format!("{name}: the value is too long or holds more than plain text"));
+            found.add(field, format!("{name}: the value is too long or is not plain text"));
         }
     }
 }

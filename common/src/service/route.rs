@@ -100,10 +100,10 @@ impl ServiceSpec {
 
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     if spec.routes.len() > MAX_ROUTES {
-        found.add("spec.routes", format!("{} routes, more than {MAX_ROUTES}", spec.routes.len()));
+        found.add("spec.routes", format!("{} routes exceed the limit of {MAX_ROUTES}", spec.routes.len()));
     }
     if spec.schedule.is_some() && !spec.routes.is_empty() {
-        found.add("spec.routes", "runs of a schedule cannot share a route: leave it out");
+        found.add("spec.routes", "runs of a scheduled job cannot share a route: remove it");
     }
     let mut taken = BTreeSet::new();
     for (position, route) in spec.routes.iter().enumerate() {
@@ -118,7 +118,7 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     let kinds = || spec.routes.iter().flat_map(Route::takes).map(|(key, has_tls)| (key.listen, has_tls));
     for listen in kinds().filter(|(_, has_tls)| *has_tls).map(|(listen, _)| listen).collect::<BTreeSet<_>>() {
         if kinds().any(|kind| kind == (listen, false)) {
-            found.add("spec.routes", format!("port {listen} speaks TLS or not: not both"));
+            found.add("spec.routes", format!("port {listen} cannot serve both TLS and plaintext"));
         }
     }
 }
@@ -145,14 +145,17 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
     }
     for listen in route.takes().map(|(key, _)| key.listen).collect::<BTreeSet<_>>() {
         if listen == 0 {
-            found.add(format!("{field}.listen"), "1 to 65535 is required");
+            found.add(format!("{field}.listen"), "must be between 1 and 65535");
         }
         if spec.ports.iter().any(|port| port.publish == Publish::Ingress { port: Some(listen) }) {
-            found.add(format!("{field}.listen"), format!("{listen} is one of its published ports"));
+            found.add(
+                format!("{field}.listen"),
+                format!("{listen} is already a published port of this service"),
+            );
         }
     }
     if route.request_timeout.is_some_and(|limit| limit.is_zero()) {
-        found.add(format!("{field}.request_timeout"), "more than 0");
+        found.add(format!("{field}.request_timeout"), "must be greater than 0");
     }
     for config in route.configs() {
         config.check(&format!("{field}.tls"), found);
@@ -168,7 +171,7 @@ fn wrong_host(host: &str) -> Option<&'static str> {
     };
     let is_name = name.len() <= MAX_HOST && name.split('.').all(is_label);
     (!host.is_empty() && !is_name)
-        .then_some("is not a host: shop.example, or *.example, in lower case and without a port")
+        .then_some("is not a valid host: use shop.example or *.example, in lowercase and without a port")
 }
 
 #[cfg(test)]
@@ -216,7 +219,11 @@ mod tests {
                 None,
                 "spec.routes[1]: every host/ on port 80 is routed twice",
             ),
-            (vec![route("", "/")], Some(80), "spec.routes[0].listen: 80 is one of its published ports"),
+            (
+                vec![route("", "/")],
+                Some(80),
+                "spec.routes[0].listen: 80 is already a published port of this service",
+            ),
             (vec![Route { port: 81, ..route("", "/") }], None, "spec.routes[0].port: 81 is not one of"),
             (vec![Route { listen: 0, ..route("", "/") }], None, "spec.routes[0].listen"),
             (
@@ -227,7 +234,7 @@ mod tests {
             (
                 vec![with_tls(route("a", "/"), None), Route { listen: HTTPS_PORT, ..route("b", "/") }],
                 None,
-                "spec.routes: port 443 speaks TLS or not",
+                "spec.routes: port 443 cannot serve both TLS and plaintext",
             ),
         ] {
             let said = wrong(routes, published);

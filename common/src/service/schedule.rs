@@ -116,14 +116,17 @@ impl Schedule {
     pub(super) fn check_form(&self, found: &mut Violations) {
         for (name, kept) in [("keep_completed", self.keep_completed), ("keep_failed", self.keep_failed)] {
             if kept > MAX_KEPT {
-                found.add(format!("spec.schedule.{name}"), format!("{kept} is more than {MAX_KEPT}"));
+                found.add(
+                    format!("spec.schedule.{name}"),
+                    format!("{kept} exceeds the maximum of {MAX_KEPT}"),
+                );
             }
         }
         if self.cron.len() > MAX_LINE || self.cron.trim().is_empty() {
-            found.add("spec.schedule.cron", "a cron line such as \"30 2 * * *\" is required");
+            found.add("spec.schedule.cron", "a cron expression such as \"30 2 * * *\" is required");
         }
         if self.starting_deadline == Some(Duration::ZERO) {
-            found.add("spec.schedule.starting_deadline", "0 would let no run begin");
+            found.add("spec.schedule.starting_deadline", "must be greater than 0, or no run could start");
         }
     }
 

@@ -44,7 +44,7 @@ impl ServiceSpec {
         {
             found.add(
                 "spec.mode.replicated.replicas",
-                format!("{replicas} is more than the limit of {MAX_REPLICAS}"),
+                format!("{replicas} exceeds the limit of {MAX_REPLICAS}"),
             );
         }
         if let Mode::Job { completions, .. } = self.mode
@@ -56,7 +56,7 @@ impl ServiceSpec {
             );
         }
         if self.mode.is_job() && self.restart.condition == RestartCondition::Any {
-            found.add("spec.restart.condition", "a job ends: use on-failure or none");
+            found.add("spec.restart.condition", "a job must be able to finish: use on-failure or none");
         }
         check_job(self, &mut found);
         depends_on::check(self, &mut found);
@@ -77,7 +77,7 @@ impl ServiceSpec {
         backup::check(self, &mut found);
         check_interval("spec.monitoring_interval", self.monitoring_interval, &mut found);
         if self.disruption == Some(Disruption::MaxUnavailable(0)) {
-            found.add("spec.max_unavailable", "0 would allow neither rollout nor drain: at least 1");
+            found.add("spec.max_unavailable", "must be at least 1: 0 would block rollouts and drains");
         }
         found
     }
@@ -89,34 +89,37 @@ fn check_job(spec: &ServiceSpec, found: &mut Violations) {
             Mode::Job { completions, parallelism } if (1..completions).contains(&parallelism) => {
                 found.add(
                     "spec.mode.job.parallelism",
-                    "a gang runs all its slots at once: 0, or as many as completions",
+                    "a gang runs all its slots concurrently: must be 0 or equal to completions",
                 );
             }
             Mode::Job { completions, .. } if completions > MAX_GANG => {
                 found.add("spec.mode.job.completions", format!("a gang has at most {MAX_GANG} slots"));
             }
             Mode::Job { .. } => {}
-            _ => found.add("spec.job_policy.gang", "only a replicated job is placed as a gang"),
+            _ => found.add("spec.job_policy.gang", "only a replicated job can be placed as a gang"),
         }
     }
     let Some(schedule) = &spec.schedule else { return };
     if !spec.mode.is_job() {
         found.add(
             "spec.schedule",
-            format!("a {} service never ends: only a job has a schedule", spec.mode.name()),
+            format!("a {} service never finishes: only a job can have a schedule", spec.mode.name()),
         );
     }
     if spec.name.len() > MAX_SCHEDULED_NAME {
         found.add(
             "spec.name",
-            format!("runs are called <name>-<time>: with a schedule at most {MAX_SCHEDULED_NAME} characters"),
+            format!(
+                "must be at most {MAX_SCHEDULED_NAME} characters for a scheduled job, because runs \
+                are named <name>-<time>"
+            ),
         );
     }
     for (position, port) in spec.ports.iter().enumerate() {
         if matches!(port.publish, Publish::Ingress { port: Some(_) }) {
             found.add(
                 format!("spec.ports[{position}].published_port"),
-                "runs of a schedule cannot share a published port: leave it out, or use host mode",
+                "runs of a scheduled job cannot share a published port: remove it, or use host mode",
             );
         }
     }
@@ -127,112 +130,132 @@ fn check_job(spec: &ServiceSpec, found: &mut Violations) {
 fn check_update(name: &str, policy: &UpdatePolicy, found: &mut Violations) {
     if policy.max_failure_permille > 1000 {
         let field = format!("spec.{name}.max_failure_permille");
-        found.add(field, format!("{} is more than 1000", policy.max_failure_permille));
+        found.add(field, format!("{} exceeds the maximum of 1000", policy.max_failure_permille));
     }
     if name == "rollback" && policy.failure_action == FailureAction::Rollback {
-        found.add("spec.rollback.failure_action", "a rollback that fails can pause or continue");
+        found.add("spec.rollback.failure_action", "a failed rollback can only pause or continue");
     }
     if name == "rollback" && policy.canary > 0 {
-        found.add("spec.rollback.canary", "a rollback has no canaries");
+        found.add("spec.rollback.canary", "a rollback cannot have canaries");
     }
 }
 
 fn check_balance(policy: &BalancePolicy, found: &mut Violations) {
     if policy.retries > MAX_RETRIES {
-        found.add("spec.balance.retries", format!("{} is more than {MAX_RETRIES}", policy.retries));
+        found.add("spec.balance.retries", format!("{} exceeds the maximum of {MAX_RETRIES}", policy.retries));
     }
     for (name, limit) in
         [("max_in_flight", policy.limits.in_flight), ("max_connections", policy.limits.connections)]
     {
         if limit == 0 {
-            found.add(format!("spec.balance.{name}"), "0 would let nothing through: at least 1");
+            found.add(format!("spec.balance.{name}"), "must be at least 1: 0 would block all traffic");
         }
     }
     check_shares(policy, found);
     let Timeouts { connect, request, idle, drain: _, hold: _ } = policy.timeouts;
     for (name, timeout) in [("connect", connect), ("request", request), ("idle", idle)] {
         if timeout.is_zero() {
-            found.add(format!("spec.balance.{name}_timeout"), "0 would let nothing through: more than 0");
+            found.add(
+                format!("spec.balance.{name}_timeout"),
+                "must be greater than 0: 0 would block all traffic",
+            );
         }
     }
     if policy.ejection.failures > 0 && policy.ejection.time.is_zero() {
-        found.add("spec.balance.ejection_time", "is zero: set ejection_failures to 0 to switch ejection off");
+        found.add(
+            "spec.balance.ejection_time",
+            "must be greater than 0; to disable ejection, set ejection_failures to 0",
+        );
     }
     if policy.mode == BalanceMode::Http && policy.send_proxy {
-        found.add("spec.balance.send_proxy", "in mode http requests say who asks (Forwarded): use mode tcp");
+        found.add(
+            "spec.balance.send_proxy",
+            "requires mode tcp; in mode http, the Forwarded header identifies the client",
+        );
     }
     for (field, ranges) in [("proxy_from", &policy.proxy_from), ("forwarded_from", &policy.forwarded_from)] {
         if ranges.len() > MAX_TRUSTED {
-            let reason = format!("{} ranges, more than {MAX_TRUSTED}", ranges.len());
+            let reason = format!("{} ranges exceed the limit of {MAX_TRUSTED}", ranges.len());
             found.add(format!("spec.balance.{field}"), reason);
         }
     }
     let Algorithm::ConsistentHash { by } = &policy.algorithm else { return };
     if policy.mode == BalanceMode::Tcp && *by != HashBy::Source {
-        found.add("spec.balance.hash_by", "in mode tcp only the source is known: use mode http");
+        found
+            .add("spec.balance.hash_by", "requires mode http; in mode tcp, only the source address is known");
     }
     if let HashBy::Header(name) | HashBy::Cookie(name) = by
         && (name.is_empty()
             || !name.bytes().all(|byte| byte.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?={}".contains(&byte)))
     {
-        found.add("spec.balance.hash_by", format!("{name:?} is not a name"));
+        found.add("spec.balance.hash_by", format!("{name:?} is not a valid name"));
     }
 }
 
 fn check_shares(policy: &BalancePolicy, found: &mut Violations) {
     if policy.weights.len() > MAX_WEIGHTS {
-        found.add("spec.balance.weights", format!("{} are more than {MAX_WEIGHTS}", policy.weights.len()));
+        found.add(
+            "spec.balance.weights",
+            format!("{} entries exceed the limit of {MAX_WEIGHTS}", policy.weights.len()),
+        );
     }
     for (position, rule) in policy.weights.iter().enumerate() {
         let field = |leaf: &str| format!("spec.balance.weights[{position}].{leaf}");
         if rule.label.is_empty() {
-            found.add(field("label"), "is required: the label of a node");
+            found.add(field("label"), "a node label is required");
         }
         if rule.weight > MAX_INSTANCE_WEIGHT {
-            found.add(field("weight"), format!("{} is more than {MAX_INSTANCE_WEIGHT}", rule.weight));
+            found.add(
+                field("weight"),
+                format!("{} exceeds the maximum of {MAX_INSTANCE_WEIGHT}", rule.weight),
+            );
         }
     }
     if let Some(permille) = policy.canary_permille.filter(|permille| *permille > 1_000) {
-        found.add("spec.balance.canary_permille", format!("{permille} is more than 1000, which is all"));
+        found.add(
+            "spec.balance.canary_permille",
+            format!("{permille} exceeds the maximum of 1000 (all traffic)"),
+        );
     }
     if policy.timeouts.hold.is_some_and(|hold| hold > MAX_HOLD) {
-        found.add("spec.balance.hold_timeout", format!("more than {} s", MAX_HOLD.as_secs()));
+        found.add("spec.balance.hold_timeout", format!("must be at most {} s", MAX_HOLD.as_secs()));
     }
     if policy.affinity.is_some_and(|time| time < Duration::from_secs(1)) {
-        found.add("spec.balance.affinity", "at least 1 s");
+        found.add("spec.balance.affinity", "must be at least 1 s");
     }
     if policy.affinity.is_some() && matches!(policy.algorithm, Algorithm::ConsistentHash { .. }) {
         found.add(
             "spec.balance.affinity",
-            "consistent_hash keeps clients where they are by itself: use one of them",
+            "cannot be combined with consistent_hash, which already provides client affinity",
         );
     }
     if policy.prefer.is_some() && matches!(policy.algorithm, Algorithm::ConsistentHash { .. }) {
-        let reason = "consistent_hash goes by the key alone, the same on every node: use one of them";
+        let reason =
+            "cannot be combined with consistent_hash, which selects by key alone, identically on every node";
         found.add("spec.balance.prefer", reason);
     }
     if policy.prefer == Some(Prefer::SameZone { label: String::new() }) {
-        found.add("spec.balance.zone_label", "is required: the label of a node");
+        found.add("spec.balance.zone_label", "a node label is required");
     }
     let Some(check) = &policy.check else { return };
     if check.interval < MIN_CHECK_INTERVAL {
         let least = MIN_CHECK_INTERVAL.as_millis();
-        found.add("spec.balance.check.interval", format!("at least {least} ms"));
+        found.add("spec.balance.check.interval", format!("must be at least {least} ms"));
     }
     if check.timeout.is_zero() {
-        found.add("spec.balance.check.timeout", "more than 0");
+        found.add("spec.balance.check.timeout", "must be greater than 0");
     }
     for (leaf, count) in [("fall", check.fall), ("rise", check.rise)] {
         if count == 0 {
-            found.add(format!("spec.balance.check.{leaf}"), "at least 1");
+            found.add(format!("spec.balance.check.{leaf}"), "must be at least 1");
         }
     }
     let Some(path) = &check.path else { return };
     if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-        found.add("spec.balance.check.path", format!("{path:?} is not a path: it begins with /"));
+        found.add("spec.balance.check.path", format!("{path:?} is not a valid path: it must start with /"));
     }
     if policy.upstream == Upstream::H2c {
-        found.add("spec.balance.check.path", "instances that speak h2c only can be checked by connecting");
+        found.add("spec.balance.check.path", "h2c instances support only TCP connection checks");
     }
 }
 
@@ -242,7 +265,7 @@ fn check_process(container: &ContainerSpec, found: &mut Violations) {
     let valid = hostname.len() <= MAX_NAME
         && hostname.chars().all(|c| c.is_ascii_alphanumeric() || "-._{} \"".contains(c));
     if !valid {
-        found.add("spec.container.hostname", format!("{hostname:?} is not a host name"));
+        found.add("spec.container.hostname", format!("{hostname:?} is not a valid host name"));
     }
     for (position, line) in container.extra_hosts.iter().enumerate() {
         if line.split_once(':').is_none_or(|(name, address)| name.is_empty() || address.is_empty()) {
@@ -254,7 +277,8 @@ fn check_process(container: &ContainerSpec, found: &mut Violations) {
     }
     for (position, server) in container.dns.iter().enumerate() {
         if server.parse::<std::net::IpAddr>().is_err() {
-            found.add(format!("spec.container.dns[{position}]"), format!("{server:?} is not an address"));
+            found
+                .add(format!("spec.container.dns[{position}]"), format!("{server:?} is not a valid address"));
         }
     }
     if !(-1000..=1000).contains(&container.oom_score_adj) {
@@ -283,7 +307,8 @@ fn check_name(name: &str, found: &mut Violations) {
         found.add(
             "spec.name",
             format!(
-                "{name:?} is not a name: 1 to {MAX_NAME} of a-z A-Z 0-9 _ . - starting with a letter or digit"
+                "{name:?} is not a valid name: use 1 to {MAX_NAME} characters from a-z A-Z 0-9 _ . -, \
+                 starting with a letter or digit"
             ),
         );
     }
@@ -291,7 +316,7 @@ fn check_name(name: &str, found: &mut Violations) {
 
 fn check_aliases(aliases: &[String], found: &mut Violations) {
     if aliases.len() > MAX_ALIASES {
-        found.add("spec.aliases", format!("{} names, more than {MAX_ALIASES}", aliases.len()));
+        found.add("spec.aliases", format!("{} names exceed the limit of {MAX_ALIASES}", aliases.len()));
     }
     let is_part = |part: &str| {
         (1..=MAX_DOMAIN_PART).contains(&part.len())
@@ -300,7 +325,7 @@ fn check_aliases(aliases: &[String], found: &mut Violations) {
     for (position, alias) in aliases.iter().enumerate() {
         if alias.len() > MAX_DOMAIN || !alias.split('.').all(is_part) {
             let description =
-                format!("{alias:?} is not a name that can be asked for: letters, digits, - _ and dots");
+                format!("{alias:?} is not a valid DNS name: use letters, digits, -, _ and dots");
             found.add(format!("spec.aliases[{position}]"), description);
         }
     }
@@ -310,7 +335,7 @@ fn check_restart(restart: &RestartPolicy, found: &mut Violations) {
     if let (Some(delay), Some(longest)) = (restart.delay, restart.max_delay)
         && longest < delay
     {
-        found.add("spec.restart.max_delay", "less than delay");
+        found.add("spec.restart.max_delay", "must not be less than delay");
     }
 }
 
@@ -329,7 +354,7 @@ fn check_container(container: &ContainerSpec, found: &mut Violations) {
     }
     for name in container.environment.keys() {
         if name.is_empty() || name.contains(['=', '\0']) {
-            found.add("spec.container.environment", format!("{name:?} is not a variable name"));
+            found.add("spec.container.environment", format!("{name:?} is not a valid variable name"));
         }
     }
     for name in container.labels.keys().filter(|name| name.starts_with(RESERVED_LABELS)) {
@@ -348,7 +373,7 @@ fn check_container(container: &ContainerSpec, found: &mut Violations) {
     if text > MAX_TEXT_BYTES {
         found.add(
             "spec.container",
-            format!("environment, labels and command hold {text} bytes, more than {MAX_TEXT_BYTES}"),
+            format!("environment, labels and command total {text} bytes, which exceeds the limit of {MAX_TEXT_BYTES}"),
         );
     }
     check_mounts(&container.mounts, found);
@@ -361,13 +386,13 @@ fn check_container(container: &ContainerSpec, found: &mut Violations) {
         Some(HealthTest::Exec(words)) if words.is_empty() => {
             found.add(
                 "spec.container.healthcheck.exec",
-                "a program is required; use `disabled` to switch the image's check off",
+                "a command is required; use `disabled` to turn off the image's health check",
             );
         }
         Some(HealthTest::Shell(line)) if line.is_empty() => {
             found.add(
                 "spec.container.healthcheck.shell",
-                "a command is required; use `disabled` to switch the image's check off",
+                "a command is required; use `disabled` to turn off the image's health check",
             );
         }
         _ => {}
@@ -387,10 +412,10 @@ fn check_mounts(mounts: &[Mount], found: &mut Violations) {
         mount.options.check(mount.kind, &field("options"), found);
         match mount.kind {
             MountKind::Bind if !mount.source.starts_with('/') => {
-                found.add(field("source"), format!("{:?} is not an absolute path of the node", mount.source));
+                found.add(field("source"), format!("{:?} is not an absolute path on the node", mount.source));
             }
             MountKind::Tmpfs if !mount.source.is_empty() => {
-                found.add(field("source"), "a tmpfs has no source");
+                found.add(field("source"), "a tmpfs mount cannot have a source");
             }
             MountKind::Bind | MountKind::Volume | MountKind::Tmpfs => {}
         }
@@ -405,33 +430,35 @@ fn check_resources(resources: ResourceRequirements, found: &mut Violations) {
     if limit.memory_bytes != 0 && limit.memory_bytes < MIN_MEMORY_LIMIT {
         found.add(
             "spec.resources.limit.memory_bytes",
-            format!("at least {MIN_MEMORY_LIMIT} (6 MiB), Docker's minimum"),
+            format!("must be at least {MIN_MEMORY_LIMIT} (6 MiB), Docker's minimum"),
         );
     }
     if limit.memory_bytes != 0 && reservation.memory_bytes > limit.memory_bytes {
-        found.add("spec.resources.reservation.memory_bytes", "more than the limit");
+        found.add("spec.resources.reservation.memory_bytes", "exceeds the limit");
     }
     if limit.cpu_millis != 0 && reservation.cpu_millis > limit.cpu_millis {
-        found.add("spec.resources.reservation.cpu_millis", "more than the limit");
+        found.add("spec.resources.reservation.cpu_millis", "exceeds the limit");
     }
 }
 
 fn check_ports(ports: &[PortSpec], found: &mut Violations) {
     if ports.len() > MAX_PORTS {
-        found.add("spec.ports", format!("{} ports, more than {MAX_PORTS}", ports.len()));
+        found.add("spec.ports", format!("{} ports exceed the limit of {MAX_PORTS}", ports.len()));
     }
     let mut published = BTreeSet::new();
     for (position, port) in ports.iter().enumerate() {
         if port.container_port == 0 {
-            found.add(format!("spec.ports[{position}].container_port"), "1 to 65535 is required");
+            found.add(format!("spec.ports[{position}].container_port"), "must be between 1 and 65535");
         }
         let outside = match port.publish {
             Publish::Ingress { port } => port,
             Publish::Host { port } => Some(port),
         };
         if outside == Some(0) {
-            found
-                .add(format!("spec.ports[{position}].published_port"), "1 to 65535 is required in host mode");
+            found.add(
+                format!("spec.ports[{position}].published_port"),
+                "must be between 1 and 65535 in host mode",
+            );
         } else if let Some(number) = outside
             && !published.insert((number, port.protocol))
         {

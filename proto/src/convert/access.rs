@@ -73,7 +73,7 @@ impl TryFrom<v1::User> for User {
         let known = |number: &i32| v1::Privilege::try_from(*number).ok().and_then(privilege);
         let privileges = wire.privileges.iter().map(known).collect::<Option<_>>();
         if privileges.is_none() {
-            found.add("user.privileges", "one of them is unknown to this master");
+            found.add("user.privileges", "contains a value that this master does not support");
         }
         let user = Self {
             name: wire.name,

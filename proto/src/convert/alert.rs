@@ -115,7 +115,7 @@ fn email(wire: v1::EmailReceiver, field: &str, found: &mut Violations) -> EmailT
         v1::EmailSecurity::None => EmailSecurity::None,
     };
     let port = u16::try_from(wire.port).unwrap_or_else(|_| {
-        found.add(format!("{field}.port"), format!("{} is more than 65535", wire.port));
+        found.add(format!("{field}.port"), format!("{} exceeds the maximum of 65535", wire.port));
         0
     });
     EmailTarget {

@@ -82,12 +82,12 @@ impl Door<'_> {
 
     fn permille(&mut self, field: &str, number: Option<f64>) -> Option<u32> {
         let milli = self.milli(field, number)?;
-        u32::try_from(milli).map_err(|_| self.found.add(field, "is more than anyone needs")).ok()
+        u32::try_from(milli).map_err(|_| self.found.add(field, "is too large")).ok()
     }
 
     fn tolerance(&mut self, field: &str, number: Option<f64>) -> Option<u16> {
         let permille = self.permille(field, number)?;
-        u16::try_from(permille).map_err(|_| self.found.add(field, "is more than 10")).ok()
+        u16::try_from(permille).map_err(|_| self.found.add(field, "must be at most 10")).ok()
     }
 }
 

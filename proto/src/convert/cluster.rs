@@ -49,7 +49,7 @@ fn monitoring(found: &mut Violations, wire: &v1::MonitoringConfig) -> Monitoring
         duration_from_wire(field, interval).map_err(|error| found.add(field, error.to_string())).ok()
     });
     let sampling = v1::Sampling::try_from(wire.sampling).map(sampling).unwrap_or_else(|_| {
-        found.add("config.monitoring.sampling", format!("{} is not a value of this enum", wire.sampling));
+        found.add("config.monitoring.sampling", format!("{} is not a valid enum value", wire.sampling));
         None
     });
     MonitoringConfig { interval, sampling }

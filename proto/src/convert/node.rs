@@ -70,7 +70,10 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             && wire.name.len() <= MAX_NAME
             && wire.name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
         if !named {
-            let reason = format!("{:?} is not a name: 1 to {MAX_NAME} of a-z A-Z 0-9 _ . -", wire.name);
+            let reason = format!(
+                "{:?} is not a valid name: use 1 to {MAX_NAME} characters from a-z A-Z 0-9 _ . -",
+                wire.name
+            );
             return Err(InvalidMessage::Invalid { field: "description.name", reason });
         }
         if wire.address.is_empty() {

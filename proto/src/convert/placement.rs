@@ -54,7 +54,7 @@ pub(super) fn strategy(found: &mut Violations, field: &str, wire: i32) -> Option
         Ok(v1::Strategy::Binpack) => Some(Strategy::Binpack),
         Ok(v1::Strategy::Balanced) => Some(Strategy::Balanced),
         Err(_) => {
-            found.add(field, format!("{wire} is not a value of this enum"));
+            found.add(field, format!("{wire} is not a valid enum value"));
             None
         }
     }
@@ -174,7 +174,10 @@ impl TryFrom<v1::GenericResource> for GenericResource {
             return Err(InvalidMessage::Missing { field: "description.generic.name" });
         }
         let count = u16::try_from(wire.count).map_err(|_| {
-            InvalidMessage::invalid("description.generic.count", format!("{} is more than 65535", wire.count))
+            InvalidMessage::invalid(
+                "description.generic.count",
+                format!("{} exceeds the maximum of 65535", wire.count),
+            )
         })?;
         Ok(Self { name: wire.name, model: wire.model, count })
     }
@@ -185,8 +188,9 @@ impl TryFrom<v1::DeviceShare> for DeviceShare {
 
     fn try_from(wire: v1::DeviceShare) -> Result<Self, InvalidMessage> {
         let number = |number: u32| {
-            u16::try_from(number)
-                .map_err(|_| InvalidMessage::invalid("devices", format!("{number} is more than 65535")))
+            u16::try_from(number).map_err(|_| {
+                InvalidMessage::invalid("devices", format!("{number} exceeds the maximum of 65535"))
+            })
         };
         Ok(Self { name: wire.name, device: number(wire.device)?, millis: number(wire.millis)? })
     }

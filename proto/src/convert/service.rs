@@ -36,7 +36,7 @@ impl Door<'_> {
 
     pub(super) fn port(&mut self, field: &str, number: u32) -> u16 {
         u16::try_from(number).unwrap_or_else(|_| {
-            self.found.add(field, format!("{number} is more than 65535"));
+            self.found.add(field, format!("{number} exceeds the maximum of 65535"));
             // Prevents a second violation for a missing port.
             u16::MAX
         })
@@ -48,7 +48,7 @@ impl Door<'_> {
         number: i32,
         value: Result<T, prost::UnknownEnumValue>,
     ) -> Option<T> {
-        value.map_err(|_| self.found.add(field, format!("{number} is not a value of this enum"))).ok()
+        value.map_err(|_| self.found.add(field, format!("{number} is not a valid enum value"))).ok()
     }
 }
 

@@ -185,7 +185,7 @@ async fn a_wrong_clock_is_named_and_only_has_to_be_corrected() -> Result<()> {
         let rest = refused.split_once(words).map(|(_, rest)| rest).unwrap_or_default();
         rest.split([' ', ',']).next().unwrap_or_default()
     };
-    let (here, there) = (after("the one here says "), after("the one of the master said "));
+    let (here, there) = (after("the local clock reads "), after("the master's clock read "));
     ensure!(is_in_days(here, 0) && is_in_days(there, LONG_AGO), "{refused}");
 
     clock.set(0)?;

@@ -112,7 +112,7 @@ fn note(all: &mut BTreeMap<String, HostName>, (name, found): Found) -> bool {
     let Some(known) = all.get_mut(&name) else { return false };
     let is_missed = found.is_empty();
     if is_missed && !known.is_missed {
-        tracing::warn!(host = name, last = ?known.address, "host name of a node not found; retrying");
+        tracing::warn!(host = name, last = ?known.address, "resolving a node's host name failed; retrying");
     }
     known.is_missed = is_missed;
     known.due = Some(Instant::now() + if is_missed { TRY_AGAIN } else { FRESH_FOR });

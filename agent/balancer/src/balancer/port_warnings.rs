@@ -38,7 +38,8 @@ impl Balancer {
 fn warning(port: u16, trouble: &str) -> String {
     if trouble.to_lowercase().contains("in use") {
         format!(
-            "another program on this node has the published port {port}; find it with: ss -lnptu 'sport = :{port}'"
+            "another process on this node is using published port {port}; find it with: ss \
+             -lnptu 'sport = :{port}'"
         )
     } else {
         format!("this node cannot listen on the published port {port}: {trouble}")
@@ -52,7 +53,7 @@ mod tests {
     #[test]
     fn a_taken_port_is_named_with_the_next_command() {
         let taken = warning(80, "Address already in use (os error 98)");
-        assert!(taken.contains("another program") && taken.contains("ss -lnptu 'sport = :80'"), "{taken}");
+        assert!(taken.contains("another process") && taken.contains("ss -lnptu 'sport = :80'"), "{taken}");
         let refused = warning(80, "Permission denied (os error 13)");
         assert_eq!(
             refused,

@@ -16,8 +16,8 @@ const SET: &str = "3";
 pub(super) fn check() {
     if is_loose(Path::new(BRIDGE)) {
         tracing::warn!(
-            "docker0 has no hardware address of its own: connections may fall silent for seconds whenever a container \
-             goes; run: ip link set dev docker0 address 02:42:ac:11:00:01"
+            "docker0 has no fixed MAC address: connections may stall for seconds whenever a container \
+             is removed; run: ip link set dev docker0 address 02:42:ac:11:00:01"
         );
     }
 }

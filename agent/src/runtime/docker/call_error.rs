@@ -22,7 +22,7 @@ pub(super) enum CallError {
     #[error("{message}")]
     Refused { status: u16, message: String },
     /// The response does not have the format that the API specifies.
-    #[error("unreadable answer: {0}")]
+    #[error("invalid response: {0}")]
     Unreadable(String),
 }
 

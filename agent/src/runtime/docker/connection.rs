@@ -33,7 +33,7 @@ const BOLLARD_TIMEOUT_SECONDS: u64 = 7 * 24 * 3600;
 
 /// `--docker-host` names no engine that the agent can connect to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no Docker host: unix:///path/to/docker.sock and tcp://host:port are allowed")]
+#[error("{0:?} is not a valid Docker host: use unix:///path/to/docker.sock or tcp://host:port")]
 pub struct InvalidHost(pub String);
 
 /// How long calls may take.
@@ -117,7 +117,7 @@ impl Connection {
         };
         let answer = time::timeout(limit, whole)
             .await
-            .unwrap_or_else(|_| Err(CallError::NoAnswer(format!("no answer within {limit:?}"))));
+            .unwrap_or_else(|_| Err(CallError::NoAnswer(format!("no response within {limit:?}"))));
         match answer {
             Err(CallError::Refused { status: 400, message }) if is_about_version(&message) => {
                 self.forget();

@@ -51,11 +51,11 @@ pub(super) async fn to_port(address: Option<IpAddr>, port: u16) -> Result<Contai
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
             return Err(failed(
-                "connection refused; the program must listen on all addresses, not on 127.0.0.1",
+                "connection refused; the process must listen on all addresses, not on 127.0.0.1",
             ));
         }
         Ok(Err(error)) => return Err(failed(&error.to_string())),
-        Err(_) => return Err(failed("no answer")),
+        Err(_) => return Err(failed("no response")),
     };
     // Clients that send small messages wait for each answer.
     let _ = connection.set_nodelay(true);
@@ -90,7 +90,7 @@ pub(super) async fn from_path(
     let mut archive = docker.download_from_container(id, Some(options)).boxed();
     // The engine's refusal is the first item.
     let first = timeout(connection.limits.start, archive.next()).await;
-    let late = || CallError::NoAnswer(format!("no answer within {:?}", connection.limits.start));
+    let late = || CallError::NoAnswer(format!("no response within {:?}", connection.limits.start));
     let first = first.map_err(|_| late().on_change(id))?.transpose();
     let first = first.map_err(|error| CallError::from(error).on_change(id))?;
     let archive = iter(first.map(Ok)).chain(archive);

@@ -105,7 +105,7 @@ impl Events {
             event = events.next() => match event {
                 Some(Ok(message)) => return changed(&message),
                 Some(Err(error)) => error,
-                None => CallError::NoAnswer("the engine ended the stream of events".to_owned()),
+                None => CallError::NoAnswer("the engine closed the event stream".to_owned()),
             },
             () = time::sleep_until(*ping_at) => match ping(&self.connection).await {
                 Ok(()) => {

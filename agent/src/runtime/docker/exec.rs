@@ -73,7 +73,7 @@ type Streams = (BoxStream<'static, Result<ExecOutput, RuntimeError>>, Box<dyn As
 
 async fn attach(connection: &Connection, path: &str, body: &str, tty: bool) -> Result<Streams, CallError> {
     let upgraded = time::timeout(connection.limits.start, upgrade(connection, path, body)).await;
-    let late = |_| CallError::NoAnswer(format!("no answer within {:?}", connection.limits.start));
+    let late = |_| CallError::NoAnswer(format!("no response within {:?}", connection.limits.start));
     let (wire, bytes) = upgraded.unwrap_or_else(|elapsed| Err(late(elapsed)))?;
     let (read, write) = tokio::io::split(wire);
     let output = Output { read, bytes, tty, frame: Frame::default() };
@@ -112,7 +112,7 @@ async fn upgrade(connection: &Connection, path: &str, body: &str) -> Result<(Wir
             break end + 4;
         }
         if bytes.len() > MAX_HEAD || wire.read_buf(&mut bytes).await.map_err(broken)? == 0 {
-            return Err(CallError::Unreadable("it ended before its head".to_owned()));
+            return Err(CallError::Unreadable("incomplete response headers".to_owned()));
         }
     };
     let head = bytes.split_to(end);
@@ -217,7 +217,7 @@ pub(super) async fn exit(connection: &Connection, exec: &str) -> Result<i32, Run
             return Ok(code);
         }
         if Instant::now() >= deadline {
-            return Err(RuntimeError::Failed("it closed its output and runs on".to_owned()));
+            return Err(RuntimeError::Failed("it closed its output but is still running".to_owned()));
         }
         time::sleep(EXIT_POLL).await;
     }
@@ -242,7 +242,8 @@ pub(super) async fn end(connection: &Connection, exec: &str) -> Result<(), Runti
 
 /// Signals the command's process group, or only its process if that leads no group. Returns whether it existed.
 fn send(seen: &ExecState, signal: Signal) -> Result<bool, RuntimeError> {
-    let refused = |error: io::Error| RuntimeError::Failed(format!("its process cannot be ended: {error}"));
+    let refused =
+        |error: io::Error| RuntimeError::Failed(format!("its process cannot be terminated: {error}"));
     let Some(pid) = Pid::from_raw(seen.pid) else { return Ok(false) };
     let groups = match fs::read_to_string(format!("/proc/{}/cgroup", seen.pid)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

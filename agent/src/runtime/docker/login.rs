@@ -150,19 +150,19 @@ impl Login {
         let secret = login_secret(&self.registry);
         if self.is_of_cluster {
             return format!(
-                "{reason}; the login in secret {secret} was refused. Next: skein secret set {secret}"
+                "{reason}; the credentials in secret {secret} were rejected. Next: skein secret set {secret}"
             );
         }
         let known = match (&self.credentials, self.has_helpers) {
-            (Some(_), _) => "the login of this node was refused",
-            (None, true) => "nobody is logged in on this node (credsStore and credHelpers are not used)",
-            (None, false) => "nobody is logged in on this node",
+            (Some(_), _) => "this node's registry credentials were rejected",
+            (None, true) => "this node has no registry credentials (credsStore and credHelpers are not used)",
+            (None, false) => "this node has no registry credentials",
         };
         let registry = if self.registry == HUB { "" } else { &self.registry };
         let command = format!("docker login {registry}");
         format!(
-            "{reason}; {known}. Next, if it is private: {} there, as the agent's user, or for all nodes: skein secret set \
-             {secret}",
+            "{reason}; {known}. If the image is private, run {} on the node as the agent's user, or \
+             for all nodes: skein secret set {secret}",
             command.trim_end()
         )
     }
@@ -208,7 +208,7 @@ fn read(path: &Path) -> io::Result<File> {
             let (line, column) = (error.line(), error.column());
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("no valid JSON at line {line}, column {column}"),
+                format!("invalid JSON at line {line}, column {column}"),
             )
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(File::default()),

@@ -49,7 +49,7 @@ pub(super) async fn run(connection: &Connection, exec: &str) -> Result<ExecEnd, 
     }
     match inspect(connection, exec).await?.exit_code {
         Some(exit_code) => Ok(ExecEnd { exit_code, output: String::from_utf8_lossy(&kept).into_owned() }),
-        None => Err(RuntimeError::Unavailable("the end of the program is not known".to_owned())),
+        None => Err(RuntimeError::Unavailable("the command's exit code is unknown".to_owned())),
     }
 }
 

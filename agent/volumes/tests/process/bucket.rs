@@ -36,5 +36,5 @@ fn a_bucket_is_as_good_as_a_folder() {
     assert!(run(restore(&first.id)).unwrap_err().contains("has no backup"));
     let refused = Process::start(repository("other"), Work::List { service: None, slot: None }).finish().0;
     let reason = refused.unwrap_err();
-    assert!(reason.starts_with("repository s3://shop/volumes: its server answers 403"), "{reason}");
+    assert!(reason.starts_with("repository s3://shop/volumes: the server responded with 403"), "{reason}");
 }

@@ -240,7 +240,7 @@ fn the_output_of_a_program_comes_back_and_is_read_each_time() {
         assert_eq!(done, Ok(Vec::new()));
         assert!(restored == content, "{} bytes instead of {}", restored.len(), content.len());
         let reason = site.restore(&backup, "restored").unwrap_err();
-        assert!(reason.ends_with("is the output of a program: restore it with `load`"), "{reason}");
+        assert!(reason.ends_with("is the output of a command: restore it with `load`"), "{reason}");
     }
 }
 
@@ -279,12 +279,15 @@ fn errors_name_the_cause_and_the_next_step() {
     assert_eq!(
         fail(&repository, "other"),
         format!(
-            "the password does not open the repository {}: use the one that it was created with",
+            "wrong password for repository {}: use the password that it was created with",
             repository.display()
         )
     );
     let missing = fail(&site.path("missing"), "secret");
-    assert!(missing.ends_with("has no such folder; mount it, or create it if it is new"), "{missing}");
+    assert!(
+        missing.ends_with("no such directory on this node; mount it, or create it if it is new"),
+        "{missing}"
+    );
     let s3 = fail(Path::new("s3://bucket/folder"), "secret");
     assert_eq!(s3, "repository s3://bucket/folder: a bucket needs an access key");
 

@@ -73,13 +73,13 @@ fn everything_can_be_said() {
 fn what_is_wrong_with_a_policy_is_said_at_its_place() {
     for (text, expected) in [
         ("{ min: 2 }", "x-skein.autoscale: max is required"),
-        ("{ min: 3, max: 2, targets: { requests: 1 } }", "x-skein.autoscale.min: 3 is more than max, 2"),
+        ("{ min: 3, max: 2, targets: { requests: 1 } }", "x-skein.autoscale.min: 3 is greater than max (2)"),
         ("{ max: 2 }", "mode hybrid needs a target"),
-        ("{ max: 2, targets: { requests: 0 } }", "targets.requests: a target of 0"),
+        ("{ max: 2, targets: { requests: 0 } }", "targets.requests: a target must be greater than 0"),
         ("{ max: 2, targets: { requests: -3 } }", "targets.requests: \"-3\" is not a number"),
         ("{ max: 2, targets: { requests: .nan } }", "targets.requests: \".nan\" is not a number"),
         ("{ max: 2, targets: { speed: 3 } }", "targets.speed: unknown key"),
-        ("{ max: 2, alpha: 0, beta: 0, targets: { requests: 1 } }", "alpha: alpha and beta are both 0"),
+        ("{ max: 2, alpha: 0, beta: 0, targets: { requests: 1 } }", "alpha: alpha and beta cannot both be 0"),
         ("{ max: 2, mode: schedule, floors: [{ cron: '0 25 * * *', for: 1h, min: 1 }] }", "floors[0].cron: "),
         ("{ max: 2, targets: { cpu: 70% } }", "resources.reservations.cpus"),
         ("{ max: 2, mode: fast, targets: { requests: 1 } }", "mode: "),

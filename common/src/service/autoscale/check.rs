@@ -23,42 +23,42 @@ impl AutoscalePolicy {
     pub fn check(&self, at: &str, found: &mut Violations) {
         let mut bad = |leaf: &str, text: String| found.add(format!("{at}.{leaf}"), text);
         if self.max == 0 {
-            bad("max", "is required: at least 1".into());
+            bad("max", "is required and must be at least 1".into());
         } else if self.min > self.max {
-            bad("min", format!("{} is more than max, {}", self.min, self.max));
+            bad("min", format!("{} is greater than max ({})", self.min, self.max));
         }
         if self.activation == 0 || (self.activation > self.max && self.max > 0) {
             bad("activation", format!("{} is not between 1 and max", self.activation));
         }
         if !(1..=999).contains(&self.forecast.quantile_permille) {
-            bad("forecast.quantile", "is not between 0 and 1, such as 0.9".into());
+            bad("forecast.quantile", "must be between 0 and 1, such as 0.9".into());
         }
         if self.forecast.horizon == Some(Duration::ZERO) {
-            bad("forecast.horizon", "0 is no horizon: more than 0".into());
+            bad("forecast.horizon", "must be greater than 0".into());
         }
         if self.forecast.horizon.is_some_and(|horizon| horizon > MAX_WINDOW) {
-            bad("forecast.horizon", "is longer than an hour".into());
+            bad("forecast.horizon", "must be at most one hour".into());
         }
         if self.capacity_milli == Some(0) {
-            bad("capacity", "0 serves nothing: more than 0".into());
+            bad("capacity", "must be greater than 0".into());
         }
         if let Combination::Weighted { alpha_permille: 0, beta_permille: 0 } = self.combination {
-            bad("alpha", "alpha and beta are both 0: nothing would ever be decided".into());
+            bad("alpha", "alpha and beta cannot both be 0".into());
         }
         if self.tolerance_up_permille > 10_000 {
-            bad("tolerance_up", "is more than 10".into());
+            bad("tolerance_up", "must be at most 10".into());
         }
         if self.tolerance_down_permille > 1_000 {
-            bad("tolerance_down", "is more than 1".into());
+            bad("tolerance_down", "must be at most 1".into());
         }
         if self.cooldown > MAX_WINDOW * 24 {
-            bad("cooldown", "is longer than a day".into());
+            bad("cooldown", "must be at most one day".into());
         }
         if self.burst.threshold_percent != 0 && self.burst.threshold_percent <= 100 {
-            bad("burst.threshold_percent", "must be above 100 %, or 0 for never".into());
+            bad("burst.threshold_percent", "must be above 100 %, or 0 to disable it".into());
         }
         if self.burst.window > MAX_WINDOW {
-            bad("burst.window", "is longer than an hour".into());
+            bad("burst.window", "must be at most one hour".into());
         }
         self.check_targets(at, found);
         check_rules(&self.up, &format!("{at}.up"), found);
@@ -78,10 +78,10 @@ impl AutoscalePolicy {
                 metric => format!("{at}.targets.{metric}"),
             };
             if target.value_milli == 0 {
-                found.add(field.clone(), "a target of 0 can never be met: more than 0");
+                found.add(field.clone(), "a target must be greater than 0");
             }
             if !seen.insert(target.metric.to_string()) {
-                found.add(field, "stands twice");
+                found.add(field, "is specified twice");
             }
         }
         for (name, source) in &self.sources {
@@ -90,11 +90,11 @@ impl AutoscalePolicy {
                 found.add(format!("{at}{leaf}"), text);
             }
             if !self.targets.iter().any(|target| target.metric.to_string() == *name) {
-                found.add(at, "is the source of no target");
+                found.add(at, "is not used by any target");
             }
         }
         if self.targets.len() > MAX_EXTERNAL {
-            found.add(format!("{at}.targets"), format!("more than {MAX_EXTERNAL}"));
+            found.add(format!("{at}.targets"), format!("must have at most {MAX_EXTERNAL} entries"));
         }
         let goes_by_them =
             matches!(self.mode, AutoscaleMode::Reactive | AutoscaleMode::Predictive | AutoscaleMode::Hybrid);
@@ -103,7 +103,7 @@ impl AutoscalePolicy {
             found.add(format!("{at}.targets"), text);
         }
         if self.mode == AutoscaleMode::Schedule && self.floors.is_empty() {
-            found.add(format!("{at}.floors"), "mode schedule goes by nothing else: at least one");
+            found.add(format!("{at}.floors"), "mode schedule requires at least one floor");
         }
         if let Combination::Weighted { alpha_permille, beta_permille } = self.combination {
             let weight = |target: &super::Target| match target.metric.side() {
@@ -114,25 +114,28 @@ impl AutoscalePolicy {
                 && !self.targets.is_empty()
                 && self.targets.iter().all(|target| weight(target) == 0)
             {
-                found.add(format!("{at}.targets"), "alpha or beta is 0, and no target is on the other side");
+                found.add(
+                    format!("{at}.targets"),
+                    "alpha or beta is 0, and the other one has no target to apply to",
+                );
             }
         }
     }
 
     fn check_floors(&self, at: &str, found: &mut Violations) {
         if self.floors.len() > MAX_FLOORS {
-            found.add(format!("{at}.floors"), format!("more than {MAX_FLOORS}"));
+            found.add(format!("{at}.floors"), format!("must have at most {MAX_FLOORS} entries"));
         }
         for (position, floor) in self.floors.iter().enumerate() {
             if floor.min > self.max {
-                let text = format!("{} is more than max, {}", floor.min, self.max);
+                let text = format!("{} is greater than max ({})", floor.min, self.max);
                 found.add(format!("{at}.floors[{position}].min"), text);
             }
             if floor.lasts.is_zero() {
-                found.add(format!("{at}.floors[{position}].lasts"), "0 would never hold: more than 0");
+                found.add(format!("{at}.floors[{position}].lasts"), "must be greater than 0");
             }
             if floor.cron.trim().is_empty() {
-                let text = "a cron line such as \"0 8 * * mon-fri\" is required";
+                let text = "a cron expression such as \"0 8 * * mon-fri\" is required";
                 found.add(format!("{at}.floors[{position}].cron"), text);
             }
         }
@@ -159,11 +162,11 @@ impl AutoscalePolicy {
     pub(in crate::service) fn check_for(&self, spec: &ServiceSpec, found: &mut Violations) {
         self.check("spec.autoscale", found);
         if self.max > MAX_INSTANCES {
-            found.add("spec.autoscale.max", format!("{} is more than {MAX_INSTANCES}", self.max));
+            found.add("spec.autoscale.max", format!("{} exceeds the maximum of {MAX_INSTANCES}", self.max));
         }
         if self.min == 0 && self.mode != AutoscaleMode::Off && !self.can_wake(spec) {
-            let text = "0 lets it sleep, and nothing could wake it: at least 1, or a port that balancers serve \
-                        (any but mode host), a route, a floor or an external target";
+            let text = "nothing could wake the service after it scales to 0: use at least 1, or add a \
+                load-balanced port (any mode but host), a route, a floor or an external target";
             found.add("spec.autoscale.min", text);
         }
         if !matches!(spec.mode, Mode::Replicated { .. }) {
@@ -174,16 +177,16 @@ impl AutoscalePolicy {
         for target in &self.targets {
             let missing = match &target.metric {
                 Metric::Cpu if bounds.iter().all(|bound| bound.cpu_millis == 0) => {
-                    "is a share of the reservation: set resources.reservations.cpus, or a limit"
+                    "is relative to the reservation: set resources.reservations.cpus, or a limit"
                 }
                 Metric::Memory if bounds.iter().all(|bound| bound.memory_bytes == 0) => {
-                    "is a share of the reservation: set resources.reservations.memory, or a limit"
+                    "is relative to the reservation: set resources.reservations.memory, or a limit"
                 }
                 Metric::Load if self.capacity_milli.is_none() => {
-                    "is a share of what one instance serves: set capacity, in requests a second"
+                    "is relative to the capacity of one instance: set capacity, in requests per second"
                 }
                 Metric::External { name, .. } if !self.sources.contains_key(name) => {
-                    "has no source: prometheus, json or grpc says where the number comes from"
+                    "has no source: set prometheus, json or grpc"
                 }
                 _ => continue,
             };
@@ -201,10 +204,10 @@ impl AutoscalePolicy {
 
 fn check_rules(rules: &ScaleRules, at: &str, found: &mut Violations) {
     if rules.window > MAX_WINDOW {
-        found.add(format!("{at}.window"), "is longer than an hour");
+        found.add(format!("{at}.window"), "must be at most one hour");
     }
     if rules.policies.len() > MAX_POLICIES {
-        found.add(format!("{at}.policies"), format!("more than {MAX_POLICIES}"));
+        found.add(format!("{at}.policies"), format!("must have at most {MAX_POLICIES} entries"));
     }
     if rules.select == RateSelect::Disabled {
         return;
@@ -212,10 +215,13 @@ fn check_rules(rules: &ScaleRules, at: &str, found: &mut Violations) {
     for (position, policy) in rules.policies.iter().enumerate() {
         let (RateAmount::Instances(amount) | RateAmount::Percent(amount)) = policy.amount;
         if amount == 0 {
-            found.add(format!("{at}.policies[{position}]"), "0 allows nothing: use select: disabled");
+            found.add(
+                format!("{at}.policies[{position}]"),
+                "must be greater than 0; to disable scaling, use select: disabled",
+            );
         }
         if policy.period.is_zero() || policy.period > MAX_WINDOW {
-            let text = "is not between a moment and an hour";
+            let text = "must be greater than 0 and at most one hour";
             found.add(format!("{at}.policies[{position}].period"), text);
         }
     }
@@ -365,7 +371,11 @@ mod tests {
             }));
             spec.autoscale = Some(Box::new(policy));
             let found = spec.violations().to_string();
-            assert_eq!(!found.contains("spec.autoscale.min: 0 lets it sleep"), wakes, "{publish:?} {found}");
+            assert_eq!(
+                !found.contains("spec.autoscale.min: nothing could wake the service"),
+                wakes,
+                "{publish:?} {found}"
+            );
         }
     }
 

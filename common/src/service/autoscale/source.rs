@@ -35,7 +35,7 @@ impl MetricSource {
         };
         match self {
             Self::Prometheus { url, .. } | Self::Json { url, .. } if !is_url(url) => {
-                Some((".url", format!("{url:?} is not an http:// or https:// address")))
+                Some((".url", format!("{url:?} is not an http:// or https:// URL")))
             }
             Self::Prometheus { query, .. } if query.trim().is_empty() => {
                 Some((".query", "is required, such as sum(rate(jobs_total[1m]))".to_owned()))

@@ -24,11 +24,11 @@ pub struct Calendar {
 /// Why a schedule has no times.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoCalendar {
-    #[error("{line:?} is no cron line: {reason}")]
+    #[error("{line:?} is not a valid cron expression: {reason}")]
     Line { line: String, reason: String },
     #[error("{zone:?} is not a time zone: expected an IANA name such as Europe/Berlin")]
     Zone { zone: String },
-    #[error("{line:?} never comes")]
+    #[error("{line:?} never matches any date")]
     Never { line: String },
 }
 
@@ -191,13 +191,13 @@ mod tests {
     #[test]
     fn what_is_no_schedule() {
         for (line, zone, field, says) in [
-            ("x", "", "spec.schedule.cron", "is no cron line"),
-            ("61 * * * *", "", "spec.schedule.cron", "is no cron line"),
-            ("* * * *", "", "spec.schedule.cron", "is no cron line"),
-            ("* * * * * * *", "", "spec.schedule.cron", "is no cron line"),
-            ("@fortnightly", "", "spec.schedule.cron", "is no cron line"),
-            ("@reboot", "", "spec.schedule.cron", "is no cron line"),
-            ("0 0 30 2 *", "", "spec.schedule.cron", "never comes"),
+            ("x", "", "spec.schedule.cron", "is not a valid cron expression"),
+            ("61 * * * *", "", "spec.schedule.cron", "is not a valid cron expression"),
+            ("* * * *", "", "spec.schedule.cron", "is not a valid cron expression"),
+            ("* * * * * * *", "", "spec.schedule.cron", "is not a valid cron expression"),
+            ("@fortnightly", "", "spec.schedule.cron", "is not a valid cron expression"),
+            ("@reboot", "", "spec.schedule.cron", "is not a valid cron expression"),
+            ("0 0 30 2 *", "", "spec.schedule.cron", "never matches any date"),
             ("@daily", "Europe/Bielefeld", "spec.schedule.time_zone", "is not a time zone"),
             ("@daily", "../etc/passwd", "spec.schedule.time_zone", "is not a time zone"),
         ] {

@@ -16,20 +16,20 @@ fn everything_that_is_wrong_is_named() {
         (|c| c.rules[0].expr.clear(), "rules[0].expr", "line 1, column 1"),
         (|c| c.rules[0].name.clear(), "rules[0].name", "name"),
         (|c| c.rules.push(c.rules[0].clone()), "rules[1].name", "twice"),
-        (|c| c.rules[0].hold = Duration::MAX, "rules[0].for", "is more than"),
+        (|c| c.rules[0].hold = Duration::MAX, "rules[0].for", "must be at most"),
         (
             |c| c.rules[0].annotations = set(&[("a", "{{ range }}")]),
             "rules[0].annotations.a",
             "{{ range }} is not supported",
         ),
-        (|c| c.rules[0].labels = set(&[("a-b", "")]), "rules[0].labels.a-b", "is not a name"),
+        (|c| c.rules[0].labels = set(&[("a-b", "")]), "rules[0].labels.a-b", "is not a valid name"),
         (|c| c.disabled = vec!["Nope".to_owned()], "disabled[0]", "is not a default rule"),
         (|c| c.route.receiver = "x".to_owned(), "route.receiver", "there is no receiver \"x\""),
         (|c| c.route.receiver.clear(), "route.receiver", "is required"),
-        (|c| c.route.matchers = vec!["a=b".to_owned()], "route.matchers", "first route"),
+        (|c| c.route.matchers = vec!["a=b".to_owned()], "route.matchers", "root route"),
         (|c| c.route.routes = vec![Route::default()], "route.routes[0].matchers", "at least one"),
-        (|c| c.route.group_by = Some(vec!["a b".to_owned()]), "route.group_by[0]", "not the name of a label"),
-        (|c| c.route.repeat_interval = Some(Duration::ZERO), "route.repeat_interval", "is not between"),
+        (|c| c.route.group_by = Some(vec!["a b".to_owned()]), "route.group_by[0]", "not a valid label name"),
+        (|c| c.route.repeat_interval = Some(Duration::ZERO), "route.repeat_interval", "must be between"),
         (
             |c| {
                 let matchers = vec!["a=~\"(\"".to_owned()];
@@ -44,7 +44,7 @@ fn everything_that_is_wrong_is_named() {
                     ReceiverKind::Webhook { url: "hook".to_owned(), headers: BTreeMap::new() }
             },
             "receivers[0].webhook.url",
-            "not an address",
+            "not a valid URL",
         ),
         (
             |c| c.receivers[0].kind = ReceiverKind::Alertmanager { urls: vec![], headers: BTreeMap::new() },
@@ -74,7 +74,7 @@ fn everything_that_is_wrong_is_named() {
                 });
             },
             "receivers[0].email.security",
-            "without TLS",
+            "requires TLS",
         ),
         (|c| c.receivers.push(webhook("hook")), "receivers[1].name", "twice"),
         (|c| c.inhibit = vec![Inhibition::default()], "inhibit[0].source", "at least one"),
