@@ -10,6 +10,9 @@
 #   tests/setup.sh docker       packages and daemon only
 #   tests/setup.sh images       sample images only (needs a daemon)
 #   tests/setup.sh postgres     the image skein-postgres:v1, made of Debian's packages (needs a daemon)
+#   tests/setup.sh machines     what test machines need on their host: systemd, dockerd, e2fsprogs, lintian
+#   tests/setup.sh current-docker  Docker and containerd of Debian unstable for test machines, unpacked under
+#                               $CARGO_TARGET_DIR/tools
 #   tests/setup.sh etcd         the etcd the benches compare with, unpacked under
 #                               $CARGO_TARGET_DIR/tools and never started here
 #   tests/setup.sh alertmanager  the Alertmanager that is told in a test, unpacked there too
@@ -17,7 +20,6 @@
 #   tests/setup.sh faketime    the library that gives a test's programs another clock, unpacked there too
 #   tests/setup.sh clients     gRPC for Python and Go, and buf, for the examples of the API: from PyPI and from Debian's
 #                               packages, unpacked there too
-#   tests/setup.sh packaging    what tests the packages: lintian, systemd, manual pages
 #   tests/setup.sh rivals       HAProxy, nginx and wrk, installed when root and told about when not; their
 #                               services are not started
 #
@@ -214,14 +216,26 @@ ensure_images() {
     for tag in latest v1 v2; do
         [ "$(image_digest "$image:$tag")" = "$digest" ] || stale+=("$tag")
     done
-    [ "${#stale[@]}" -gt 0 ] || return 0
-    say "building the images $image:{$(IFS=,; echo "${stale[*]}")}"
-    local context
-    context="$(mktemp -d)"
-    cp "$binary" "$root/tests/sample/Dockerfile" "$context/"
-    for tag in "${stale[@]}"; do build_image "$context" "$tag" "$digest"; done
-    rm -rf "$context"
-    docker image prune --force --filter label=io.skein.image=sample >/dev/null
+    if [ "${#stale[@]}" -gt 0 ]; then
+        say "building the images $image:{$(IFS=,; echo "${stale[*]}")}"
+        local context
+        context="$(mktemp -d)"
+        cp "$binary" "$root/tests/sample/Dockerfile" "$context/"
+        for tag in "${stale[@]}"; do build_image "$context" "$tag" "$digest"; done
+        rm -rf "$context"
+        docker image prune --force --filter label=io.skein.image=sample >/dev/null
+    fi
+    save_images sample "$digest" "$image":{latest,v1,v2}
+}
+
+# save_images NAME DIGEST IMAGE...: writes the archive from which test machines load these images.
+save_images() {
+    local file
+    file="$(target_folder)/tools/images/$1"
+    if [ "$(cat "$file.digest" 2>/dev/null)" = "$2" ]; then return 0; fi
+    mkdir -p "${file%/*}"
+    docker save "${@:3}" >"$file.tar"
+    echo "$2" >"$file.digest"
 }
 
 # Static, so that it runs in an image made from nothing. A target folder of its own
@@ -266,9 +280,14 @@ import_image() {
 # PostgreSQL without a registry of images: Debian's server and client, their libraries, and a shell, through which the
 # programs start each other.
 ensure_postgres() {
-    local start="$root/tests/postgres/start.sh" name=skein-postgres:v1 folder digest programs output
+    local start="$root/tests/postgres/start.sh" name=skein-postgres:v1 digest
     digest="$(sha256sum <"$start" | cut -c1-16)"
-    if [ "$(image_digest "$name")" = "$digest" ]; then return 0; fi
+    [ "$(image_digest "$name")" = "$digest" ] || import_postgres "$name" "$start" "$digest"
+    save_images postgres "$digest" "$name"
+}
+
+import_postgres() {
+    local name="$1" start="$2" digest="$3" folder programs output
     folder="$(target_folder)/tools/postgres"
     if [ ! -e "$folder" ]; then unpack_postgres "$folder"; fi
     say "making the image $name"
@@ -321,20 +340,42 @@ unpack_postgres() {
     mv "$folder" "$1"
 }
 
-# --- what the test of the packages wants -----------------------------------
+# --- test machines ---------------------------------------------------------
 
-ensure_packaging() {
-    local program missing=()
-    have apt-get || return 0
-    have lintian || missing+=(lintian)
-    have systemd-analyze || missing+=(systemd)
-    have man || missing+=(man-db)
-    for program in strip readelf; do have "$program" || missing+=(binutils); done
+# Machines run the host's programs. Without root their tests are skipped, so nothing is needed.
+ensure_machines() {
+    local pair missing=()
+    is_root || return 0
+    for pair in systemctl:systemd reboot:systemd-sysv dockerd:docker.io ip:iproute2 iptables:iptables mke2fs:e2fsprogs \
+        kill:procps lintian:lintian man:man-db strip:binutils; do
+        type -P "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
+    done
     [ ${#missing[@]} -gt 0 ] || return 0
-    is_root || die "please install: ${missing[*]} (for example: sudo apt-get install ${missing[*]})"
+    have apt-get || die "please install: ${missing[*]} (no apt-get here)"
     say "installing ${missing[*]}"
     apt_quietly update
     apt_quietly install -y --no-install-recommends "${missing[@]}"
+}
+
+# Downloads with package lists of its own, so the host's APT never sees Debian unstable.
+ensure_current_docker() {
+    local directory mirror file options
+    directory="$(target_folder)/tools/current-docker"
+    if [ -e "$directory" ]; then return 0; fi
+    have apt-get || die "the current Docker comes from Debian's packages (no apt-get here)"
+    # shellcheck disable=SC2016
+    mirror="$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)"
+    [ -n "$mirror" ] || die "APT has no Debian mirror: run apt-get update"
+    say "unpacking Docker of Debian unstable into $directory"
+    rm -rf "$directory.new" && mkdir -p "$directory.new"/apt/{lists/partial,parts}
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >"$directory.new/apt/sources.list"
+    options=(-o "Dir::Etc::sourcelist=$directory.new/apt/sources.list" -o "Dir::Etc::sourceparts=$directory.new/apt/parts"
+        -o "Dir::State::lists=$directory.new/apt/lists" -o "Dir::Cache=$directory.new/apt" -o Dir::State::status=/dev/null)
+    (cd "$directory.new/apt" && apt_quietly "${options[@]}" update && apt_quietly "${options[@]}" download docker.io docker-cli containerd)
+    for file in "$directory.new"/apt/*.deb; do dpkg -x "$file" "$directory.new"; done
+    rm -r "$directory.new/apt"
+    mv "$directory.new" "$directory"
+    say "$("$directory/usr/sbin/dockerd" --version)"
 }
 
 # --- what only the benches want --------------------------------------------
@@ -463,7 +504,7 @@ case "${1:-all}" in
     all)
         ensure_packages; ensure_daemon; ensure_images; ensure_postgres
         ensure_alertmanager; ensure_prometheus; ensure_faketime
-        ensure_python_client; ensure_go_client; ensure_packaging ;;
+        ensure_python_client; ensure_go_client; ensure_machines ;;
     docker) ensure_packages; ensure_daemon ;;
     images) ensure_images ;;
     postgres) ensure_postgres ;;
@@ -472,7 +513,8 @@ case "${1:-all}" in
     prometheus) ensure_prometheus ;;
     faketime) ensure_faketime ;;
     clients) ensure_python_client; ensure_go_client ;;
-    packaging) ensure_packaging ;;
+    machines) ensure_machines ;;
+    current-docker) ensure_current_docker ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|etcd|alertmanager|prometheus|faketime|clients|packaging|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|etcd|alertmanager|prometheus|faketime|clients|machines|current-docker|rivals]" >&2; exit 64 ;;
 esac

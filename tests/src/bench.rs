@@ -1,6 +1,6 @@
 //! Measures the speed and the resource usage of Skein beside other software, and prints tables.
 //!
-//! Invariant: only release binaries are measured, over loopback. Figures are printed and never asserted, so no test
+//! Invariant: only release binaries are measured. Figures are printed and never asserted, so no test
 //! depends on the speed of a machine.
 
 mod balance;
@@ -23,7 +23,10 @@ use clap::ValueEnum;
 use tonic::Code;
 
 use self::figure::Table;
-use crate::{deployment::Deployment, wait};
+use crate::{
+    deployment::{Deployment, Options},
+    wait,
+};
 
 const REMOVAL_LIMIT: Duration = Duration::from_secs(300);
 
@@ -107,6 +110,11 @@ impl Bench {
     }
 }
 
+/// Returns the options of a cluster whose syncs take as long as they do for users.
+fn options() -> Options {
+    Options { host_disk: true, ..Options::default() }
+}
+
 /// Deletes a service, and waits until none of its instances is left.
 async fn remove(skein: &Deployment, name: &str) -> Result<()> {
     skein.client.delete(name).await?;
@@ -116,7 +124,7 @@ async fn remove(skein: &Deployment, name: &str) -> Result<()> {
             Err(status) => return Err(status.to_string()),
             Ok(_) => return Err("it is there".to_owned()),
         }
-        let left = skein.docker.of_cluster(&skein.cluster_id).await.map_err(|error| error.to_string())?;
+        let left = skein.all_containers().await.map_err(|error| error.to_string())?;
         wait::expect(left.is_empty(), || format!("{} containers", left.len()))
     })
     .await

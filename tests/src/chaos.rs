@@ -1,4 +1,4 @@
-//! Faults on the processes and the network of three real masters, while clients write, read and watch.
+//! Faults on the processes, machines and network of three masters, while clients write, read and watch.
 //!
 //! Invariant: each case begins with a new cluster and ends with a healed one. What the clients saw is compared with what
 //! a single machine could have answered.
@@ -6,8 +6,7 @@
 
 mod fault;
 mod history;
-mod masters;
-pub mod network;
+mod replicas;
 
 use std::{fmt, time::Duration};
 
@@ -15,7 +14,8 @@ use anyhow::{Context as _, Result};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 pub use self::fault::Case;
-use self::{history::History, masters::Masters, network::Network};
+use self::history::History;
+use crate::deployment::{Deployment, Options};
 
 /// Faults of one case and seed.
 const STRIKES: usize = 3;
@@ -51,17 +51,20 @@ pub async fn run(case: Case, first_seed: u64, seeds: u64) -> Result<CaseReport> 
 
 async fn run_once(case: Case, seed: u64) -> Result<history::Summary> {
     let mut random = StdRng::seed_from_u64(seed);
-    let network = Network::create(masters::COUNT)?;
-    let mut masters = Masters::start(&network).await?;
+    let masters = Deployment::start(fault::MASTERS, 0, &Options::default()).await?;
     let history = History::begin(masters.client.clone()).await?;
     for _ in 0..STRIKES {
-        fault::strike(case, &mut masters, &network, &mut random).await?;
+        fault::strike(case, &masters, &mut random).await?;
         masters.leader().await.context("the masters do not recover")?;
         // The clients notice what the fault left behind.
         history.progress().await?;
     }
     let record = history.end().await;
-    Ok(record.compare(&masters.converged().await?))
+    let summary = record.compare(&replicas::converged(&masters).await?);
+    if summary.violations.is_empty() {
+        masters.machines.passed();
+    }
+    Ok(summary)
 }
 
 impl fmt::Display for CaseReport {

@@ -18,7 +18,7 @@ use tonic::Code;
 use self::machine::{AgentMachine, MasterMachine};
 use crate::{
     client::Client,
-    deployment::{self, show_nodes},
+    status::{self, show_nodes},
     wait,
     watch::Watcher,
 };
@@ -273,7 +273,7 @@ impl Cluster {
     /// # Errors
     /// When the number of Ready instances does not become exactly `count`.
     pub async fn ready(&self, service: &str, count: usize) -> Result<Vec<Instance>> {
-        deployment::ready(&self.client, service, count, LIMIT).await
+        status::ready(&self.client, service, count, LIMIT).await
     }
 
     /// Waits until the service no longer exists.

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use crate::{
-    deployment::{Deployment, show_instances},
+    deployment::Deployment,
+    status::show_instances,
     traffic::{Counts, Shape, Traffic},
     wait,
     watch::is_ready,
@@ -72,10 +73,10 @@ pub struct Taken {
 ///
 /// # Errors
 /// When a step does not complete.
-pub async fn run(cluster: &mut Deployment, steps: &[Step], shape: Shape) -> Result<(Vec<Taken>, Counts)> {
+pub async fn run(cluster: &Deployment, steps: &[Step], shape: Shape) -> Result<(Vec<Taken>, Counts)> {
     deploy(cluster, "v1", "start-first").await?;
     ready(cluster, REPLICAS, "v1").await?;
-    let edges: Vec<String> = cluster.ingresses()?.iter().map(|address| format!("{address}:{PORT}")).collect();
+    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:{PORT}")).collect();
     for edge in &edges {
         wait::until("every node serves the published port", LIMIT, async || {
             crate::http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
@@ -97,7 +98,7 @@ pub async fn run(cluster: &mut Deployment, steps: &[Step], shape: Shape) -> Resu
     Ok((all, traffic.stop().await))
 }
 
-async fn take(cluster: &mut Deployment, step: Step) -> Result<()> {
+async fn take(cluster: &Deployment, step: Step) -> Result<()> {
     match step {
         Step::StartFirst => {
             deploy(cluster, "v2", "start-first").await?;
@@ -118,8 +119,9 @@ async fn take(cluster: &mut Deployment, step: Step) -> Result<()> {
         Step::Drain => drain(cluster, "n2").await,
         Step::Death => {
             let instances = cluster.ready(SERVICE, REPLICAS, LIMIT).await?;
-            let victim = instances.first().and_then(|instance| instance.observed.clone()).context("one")?;
-            cluster.docker.kill(&victim.container_id).await?;
+            let instance = instances.first().context("an instance")?;
+            let victim = instance.observed.as_ref().context("it has started")?;
+            cluster.kill_container(&cluster.container_of(instance).await?).await?;
             wait::until("it is restarted", LIMIT, async || {
                 let all = cluster.client.instances(SERVICE).await.map_err(|status| status.to_string())?;
                 let later = all.iter().any(|instance| {
@@ -132,18 +134,18 @@ async fn take(cluster: &mut Deployment, step: Step) -> Result<()> {
         }
         Step::LeaderKilled => {
             let leader = cluster.leader().await?;
-            cluster.masters[leader].process.kill()?;
+            cluster.masters[leader].kill().await?;
             cluster.leader().await?;
-            cluster.masters[leader].process.start()?;
+            cluster.masters[leader].start().await?;
             cluster.all_nodes_ready().await
         }
         Step::MastersDead(time) => {
-            for master in &mut cluster.masters {
-                master.process.kill()?;
+            for master in &cluster.masters {
+                master.kill().await?;
             }
             wait::let_pass(time).await;
-            for master in &mut cluster.masters {
-                master.process.start()?;
+            for master in &cluster.masters {
+                master.start().await?;
             }
             cluster.leader().await?;
             cluster.all_nodes_ready().await?;
@@ -167,7 +169,7 @@ async fn deploy(cluster: &Deployment, tag: &str, order: &str) -> Result<()> {
       balance: {{ mode: http }}
 "
     );
-    let file = cluster.folder().join("edge.yaml");
+    let file = cluster.directory().join("edge.yaml");
     std::fs::write(&file, text)?;
     let file = file.to_str().context("a path in UTF-8")?;
     cluster.skein(&["stack", "deploy", "-c", file, "edge"]).await.map(drop)

@@ -3,10 +3,7 @@
 //! Invariant: the time starts before the kill and ends when the last attempt is observed, so it is never too short. A
 //! killed instance is not restarted, so every request that is sent to it later is an error of a balancer.
 
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::Instance;
@@ -45,7 +42,7 @@ pub struct Death {
 /// When the service does not start, or a node never removes an endpoint.
 pub async fn measure(cluster: &Deployment, kills: usize, shape: Shape) -> Result<(Vec<Death>, Counts)> {
     deploy(cluster, kills + LEFT).await?;
-    let edges: Vec<String> = cluster.ingresses()?.iter().map(|address| format!("{address}:{PORT}")).collect();
+    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:{PORT}")).collect();
     for edge in &edges {
         wait::until("every node serves the published port", LIMIT, async || {
             http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
@@ -74,7 +71,7 @@ async fn deploy(cluster: &Deployment, replicas: usize) -> Result<()> {
       balance: {{ mode: http, slow_start: 0s }}
 "
     );
-    let file = cluster.folder().join("death.yaml");
+    let file = cluster.directory().join("death.yaml");
     std::fs::write(&file, text)?;
     let file = file.to_str().context("a path in UTF-8")?;
     cluster.skein(&["stack", "deploy", "-c", file, "death"]).await?;
@@ -84,7 +81,7 @@ async fn deploy(cluster: &Deployment, replicas: usize) -> Result<()> {
 /// Waits until every node sends requests to the instance.
 async fn everybody_tries(cluster: &Deployment, victim: &Instance) -> Result<()> {
     let mut before = Vec::new();
-    for address in cluster.metrics()? {
+    for address in cluster.metrics() {
         before.push((tries(&address, &victim.id).await?.unwrap_or(0), address));
     }
     for (count, address) in before {
@@ -98,18 +95,16 @@ async fn everybody_tries(cluster: &Deployment, victim: &Instance) -> Result<()> 
 }
 
 async fn kill(cluster: &Deployment, victim: &Instance) -> Result<Death> {
-    let container = &victim.observed.as_ref().context("it runs")?.container_id;
     let own: usize = victim.node_name.trim_start_matches('n').parse().context("n1, n2, ...")?;
-    let pid = cluster.docker.pid(container).await?.to_string();
+    let pid = cluster.container_of(victim).await?.pid;
     let mut looks = JoinSet::new();
     let began = Instant::now();
-    for (number, address) in (1..).zip(cluster.metrics()?) {
+    for (number, address) in (1..).zip(cluster.metrics()) {
         let instance = victim.id.clone();
         looks.spawn(async move { last_try(&address, &instance, began).await.map(|last| (number, last)) });
     }
     // Killed directly, because a kill through Docker takes longer.
-    let killed = Command::new("kill").args(["-9", &pid]).status().context("kill")?;
-    ensure!(killed.success(), "kill -9 {pid}: {killed}");
+    cluster.node(&victim.node_name)?.run(&format!("kill -9 {pid}")).await?;
     let mut death = Death { own: Duration::ZERO, elsewhere: Duration::ZERO, tries: 0 };
     while let Some(look) = looks.join_next().await {
         let (number, (last, tries)) = look??;

@@ -1,8 +1,7 @@
-//! Runs a cluster of real processes on this machine: masters, agents that share one Docker daemon, and a client.
+//! A whole cluster on separate machines, with a client. Machine `i` runs the master `m<i>` and the agent `n<i>`, as far
+//! as the cluster has that many of each.
 //!
-//! Invariant: all files are in one temporary folder, and all containers have the same cluster id. At the end, and also
-//! after a panic, the processes are ended first and the remaining containers are removed after them.
-//! Deliberately not here: the expectations of tests.
+//! The client and the `skein` command run outside of the machines, like those of a user.
 
 use std::{
     fs,
@@ -12,210 +11,229 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use skein_proto::v1::{Instance, Liveness, Node};
-use tempfile::TempDir;
+use futures_util::future::try_join_all;
+use skein_proto::v1::{Instance, Liveness};
 
 use crate::{
     client::Client,
-    docker::{Cleanup, Container, Docker},
-    ports::Port,
-    process::{self, Process},
-    wait, warnings, watch,
+    docker::Container,
+    machines::{Machine, Machines, SHARED, Unit, join_token},
+    process,
+    status::{self, show_nodes},
+    wait, warnings,
 };
 
-const FORM_LIMIT: Duration = Duration::from_secs(20);
-/// The `/metrics` addresses of masters are numbered from here, after those of agents.
-const MASTERS_FROM: usize = 200;
-/// The file with the cluster key, in the folder of the cluster.
+const FORM_LIMIT: Duration = Duration::from_secs(40);
+const API_PORT: u16 = 7070;
+const CLUSTER_PORT: u16 = 7071;
+const MASTER_METRICS_PORT: u16 = 7072;
+const AGENT_METRICS_PORT: u16 = 7060;
+/// The file with the cluster key, in the shared directory.
 const KEY: &str = "cluster.key";
+/// Where the machines have [`Options::earlier`].
+pub const EARLIER_BINARIES: &str = "/opt/earlier";
 
-/// A process of the cluster.
-#[derive(Debug)]
-pub struct Master {
-    pub process: Process,
-    pub api: Port,
-    /// Where a client may do everything: the API, or the master's own socket if the cluster is secured.
-    pub access: String,
-    pub cluster: Port,
-}
-
-/// Fields are dropped in this order.
-#[derive(Debug)]
-pub struct Deployment {
-    pub agents: Vec<Process>,
-    pub masters: Vec<Master>,
-    cleanup: Option<Cleanup>,
-    pub cluster_id: String,
-    pub client: Arc<Client>,
-    pub docker: Docker,
-    folder: TempDir,
-    secrets: TempDir,
-    finished: bool,
-    has_names: bool,
-    is_secured: bool,
-}
-
-/// Options of a deployment.
+/// How a cluster differs from one in plain text with default settings.
 #[derive(Debug, Clone, Default)]
-pub struct Flags {
-    pub master: Vec<String>,
-    pub agent: Vec<String>,
-    /// Services can be reached by name: each agent runs a name server on its own address.
-    pub names: bool,
+pub struct Options {
+    /// Additional lines of `master.toml` and `agent.toml`.
+    pub master: &'static str,
+    pub agent: &'static str,
     /// Agents and masters serve `/metrics`: see [`Deployment::metrics`] and [`Deployment::master_metrics`].
     pub metrics: bool,
     /// The masters have a cluster key, and each agent joins with its own token. Users need a login:
     /// [`Deployment::log_in`].
     pub secured: bool,
-    /// Folder with the programs of masters and agents; `None` = those of this build.
-    pub programs: Option<PathBuf>,
+    /// `/var/lib/skein` is on the host's disk, where a sync takes as long as it does for users.
+    pub host_disk: bool,
+    /// The cluster starts with the binaries in this directory instead of this build's.
+    pub earlier: Option<PathBuf>,
+}
+
+#[derive(Debug)]
+pub struct Deployment {
+    pub machines: Machines,
+    pub masters: Vec<Unit>,
+    pub agents: Vec<Unit>,
+    pub cluster_id: String,
+    pub client: Arc<Client>,
+    /// Where the client and `skein` have all permissions: the API, or each master's socket in a secured cluster.
+    admin_addresses: Vec<String>,
+    directory: PathBuf,
 }
 
 impl Deployment {
-    /// Starts the processes, and waits for a leader and all nodes.
-    ///
-    /// # Errors
-    /// When the cluster does not form. The logs are then written to standard error.
-    pub async fn start(masters: usize, agents: usize, flags: &Flags) -> Result<Self> {
-        let docker = Docker::connect().await?;
-        let folder = tempfile::Builder::new().prefix("skein-e2e-").tempdir()?;
-        // Agents keep secrets only in memory.
-        let secrets = tempfile::Builder::new().prefix("skein-e2e-").tempdir_in("/dev/shm")?;
-        if flags.secured {
-            let made = process::run("skein-master", &["new-key", KEY], &[], folder.path()).await?;
-            ensure!(made.status.success(), "new-key: {}", String::from_utf8_lossy(&made.stderr));
+    /// Boots the machines, starts the cluster, and waits for a leader and all nodes.
+    pub async fn start(masters: usize, agents: usize, options: &Options) -> Result<Self> {
+        let machines = Machines::new()?;
+        let directory = machines.shared();
+        if let Some(earlier) = &options.earlier {
+            machines.provide("earlier", earlier)?;
         }
-        let masters = define_masters(masters, flags, folder.path())?;
-        let addresses: Vec<_> = masters.iter().map(|master| master.api.address()).collect();
-        let agents = (1..=agents)
-            .map(|number| define_agent(number, &addresses, flags, [folder.path(), secrets.path()]))
-            .collect::<Result<_>>()?;
-        let client = Arc::new(Client::new(masters.iter().map(|master| &master.access)));
-        let mut this = Self {
-            agents,
-            masters,
-            cleanup: None,
-            cluster_id: String::new(),
-            client,
-            docker,
-            folder,
-            secrets,
-            finished: false,
-            has_names: flags.names,
-            is_secured: flags.secured,
-        };
-        this.form().await?;
+        if options.secured {
+            let output = process::run("skein-master", &["new-key", KEY], &[], &directory).await?;
+            ensure!(output.status.success(), "new-key: {}", String::from_utf8_lossy(&output.stderr));
+        }
+        let numbers = 1..=u8::try_from(masters.max(agents))?;
+        let all = try_join_all(numbers.map(|number| boot(&machines, number, options))).await?;
+        let masters = (1..).zip(&all[..masters]).map(|(number, on)| on.master().named(&format!("m{number}")));
+        let masters = masters.collect::<Result<Vec<_>>>()?;
+        let agents = all[..agents].iter().map(Machine::agent).collect();
+        let address = if options.secured { Unit::socket } else { api_address };
+        let admin_addresses: Vec<_> = masters.iter().map(address).collect();
+        let client = Arc::new(Client::new(&admin_addresses));
+        let cluster_id = String::new();
+        let mut this = Self { machines, masters, agents, cluster_id, client, admin_addresses, directory };
+        let images = try_join_all(this.agents.iter().map(|agent| agent.machine.load_images("sample")));
+        (this.cluster_id, _) = tokio::try_join!(this.start_masters(options), images)?;
+        this.start_agents(options).await?;
         Ok(this)
     }
 
-    async fn form(&mut self) -> Result<()> {
-        for master in &mut self.masters {
-            master.process.start()?;
+    /// Returns the cluster's id.
+    async fn start_masters(&self, options: &Options) -> Result<String> {
+        let peer = |master: &Unit| format!("{}={}", master.name(), address(master, CLUSTER_PORT));
+        let peers = self.masters.iter().map(peer).collect::<Vec<_>>().join(",");
+        for master in &self.masters {
+            // The first release does not have `address`.
+            master.unset(&["new", "address"])?;
+            master.set("api-address", &api_address(master))?;
+            master.set("cluster-address", &address(master, CLUSTER_PORT))?;
+            master.set("initial-masters", &peers)?;
+            if options.secured {
+                master.machine.run(&format!("install -o skein -m 600 {SHARED}/{KEY} /etc/skein/")).await?;
+                master.set("cluster-key-file", &format!("/etc/skein/{KEY}"))?;
+            } else {
+                master.configure("insecure = true")?;
+            }
+            if options.metrics {
+                master.set("metrics-address", &address(master, MASTER_METRICS_PORT))?;
+            }
+            master.configure(options.master)?;
         }
+        try_join_all(self.masters.iter().map(Unit::enable)).await?;
         self.leader().await?;
-        let client = self.client.clone();
-        self.cluster_id = wait::until("the cluster has an id", FORM_LIMIT, async || {
-            let status = client.status(0).await.map_err(|status| status.to_string())?;
+        wait::until("the cluster has an id", FORM_LIMIT, async || {
+            let status = self.client.status(0).await.map_err(|status| status.to_string())?;
             wait::expect(!status.cluster_id.is_empty(), || format!("{status:?}"))?;
             Ok(status.cluster_id)
         })
-        .await?;
-        self.cleanup = Some(self.docker.cleanup(&self.cluster_id));
-        for index in 0..self.agents.len() {
-            if self.is_secured {
-                self.give_token(index).await?;
+        .await
+    }
+
+    async fn start_agents(&self, options: &Options) -> Result<()> {
+        for agent in &self.agents {
+            if options.secured {
+                self.give_token(agent).await?;
+            } else {
+                agent.unset(&["join"])?;
+                agent.set("masters", &self.api_addresses().join(","))?;
             }
-            self.agents[index].start()?;
+            if options.metrics {
+                agent.set("metrics-address", &address(agent, AGENT_METRICS_PORT))?;
+            }
+            agent.configure(&format!("labels = ['name={}']\n{}", agent.name(), options.agent))?;
         }
+        try_join_all(self.agents.iter().map(Unit::enable)).await?;
         self.all_nodes_ready().await
     }
 
+    // --- users
+
     /// Gives an agent a join token that only its node can use, and only once. It is used at the next start.
-    ///
-    /// # Errors
-    /// When the cluster is not secured.
-    pub async fn give_token(&mut self, agent: usize) -> Result<()> {
-        let name = self.agents[agent].name().to_owned();
-        let line = self.skein(&["cluster", "join-token", "node", "--uses", "1", "--node", &name]).await?;
-        let token = line.split_whitespace().skip_while(|word| *word != "--join").nth(1);
-        self.agents[agent].set_variable("SKEIN_AGENT_JOIN", token.with_context(|| line.clone())?);
-        Ok(())
+    pub async fn give_token(&self, agent: &Unit) -> Result<()> {
+        let command = ["cluster", "join-token", "node", "--uses", "1", "--node", agent.name()];
+        agent.set("join", &join_token(&self.skein(&command).await?)?)
     }
 
-    /// Creates a user with these options of `skein user add`, and logs in as this user for [`Deployment::skein_as`].
-    ///
-    /// # Errors
-    /// When the cluster is not secured.
+    /// Creates a user with these options of `skein user add`, and logs in as this user for [`Self::skein_as`].
     pub async fn log_in(&self, user: &str, rights: &[&str]) -> Result<()> {
         let line = self.skein(&[&["user", "add", user], rights].concat()).await?;
         let token = line.trim().strip_prefix("skein login ").with_context(|| line.clone())?;
         self.skein_as(user, &["login", token]).await.map(drop)
     }
 
-    /// Returns the address of each node for published ports.
-    ///
-    /// # Errors
-    /// Never, if there are masters.
-    pub fn ingresses(&self) -> Result<Vec<String>> {
-        let master = self.masters.first().context("a master")?.api.address();
-        (1..=self.agents.len()).map(|number| ingress(&master, number)).collect()
+    /// Makes the client and `skein` use the masters' sockets, after a test has secured the cluster.
+    pub fn use_sockets(&mut self) {
+        self.admin_addresses = self.masters.iter().map(Unit::socket).collect();
+        self.client = Arc::new(Client::new(&self.admin_addresses));
     }
 
-    /// Returns the `/metrics` address of each agent, in order.
-    ///
-    /// # Errors
-    /// Never, if there are masters.
-    pub fn metrics(&self) -> Result<Vec<String>> {
-        let master = self.masters.first().context("a master")?.api.address();
-        (1..=self.agents.len()).map(|number| metrics(&master, number)).collect()
+    /// Runs `skein` in [`Self::directory`] with all permissions, and returns its standard output.
+    pub async fn skein(&self, arguments: &[&str]) -> Result<String> {
+        self.run_skein(("SKEIN_MASTERS", &self.admin_addresses.join(",")), arguments).await
     }
 
-    /// Returns the `/metrics` address of each master, in order.
-    ///
-    /// # Errors
-    /// Never, if there are masters.
-    pub fn master_metrics(&self) -> Result<Vec<String>> {
-        let master = self.masters.first().context("a master")?.api.address();
-        (1..=self.masters.len()).map(|number| metrics(&master, MASTERS_FROM + number)).collect()
+    /// Runs `skein` as a user who has [logged in](Self::log_in), and returns its standard output.
+    pub async fn skein_as(&self, user: &str, arguments: &[&str]) -> Result<String> {
+        let contexts = self.directory.join(format!("{user}.toml")).display().to_string();
+        self.run_skein(("SKEIN_CONTEXTS", &contexts), arguments).await
     }
 
-    /// Copies a file of `examples/` to the folder of the cluster, with this tag for its images, and returns the path.
-    ///
-    /// # Errors
-    /// When there is no such example.
+    async fn run_skein(&self, masters: (&str, &str), arguments: &[&str]) -> Result<String> {
+        let output = process::run("skein", arguments, &[masters, ("NO_COLOR", "1")], &self.directory).await?;
+        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        ensure!(output.status.success(), "skein {}: {}\n{out}\n{err}", arguments.join(" "), output.status);
+        Ok(out.into_owned())
+    }
+
+    // --- addresses and files
+
+    #[must_use]
+    pub fn api_addresses(&self) -> Vec<String> {
+        self.masters.iter().map(api_address).collect()
+    }
+
+    /// Returns the IP address of each node.
+    #[must_use]
+    pub fn ingresses(&self) -> Vec<String> {
+        self.agents.iter().map(|agent| agent.machine.address()).collect()
+    }
+
+    /// Returns the `/metrics` address of each agent.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<String> {
+        self.agents.iter().map(|agent| address(agent, AGENT_METRICS_PORT)).collect()
+    }
+
+    /// Returns the `/metrics` address of each master.
+    #[must_use]
+    pub fn master_metrics(&self) -> Vec<String> {
+        self.masters.iter().map(|master| address(master, MASTER_METRICS_PORT)).collect()
+    }
+
+    /// Returns the working directory of `skein`, which the machines have at [`SHARED`].
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Copies a file of `examples/` to [`Self::directory`], with this tag for its images, and returns the path.
     pub fn example(&self, name: &str, tag: &str) -> Result<String> {
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(name);
         let text = fs::read_to_string(&example).with_context(|| example.display().to_string())?;
-        let file = self.folder().join(format!("{tag}-{}", name.replace('/', "-")));
+        let file = self.directory.join(format!("{tag}-{}", name.replace('/', "-")));
         fs::write(&file, text.replace("${TAG:-v1}", tag))?;
-        path(&file)
+        Ok(file.display().to_string())
     }
 
-    #[must_use]
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    /// Returns the machine of the node with this name.
+    pub fn node(&self, name: &str) -> Result<&Machine> {
+        let agent = self.agents.iter().find(|agent| agent.name() == name);
+        agent.map(|agent| &agent.machine).with_context(|| format!("there is no node {name}"))
     }
 
-    /// Returns the folder in memory where agents keep the secrets of containers.
-    #[must_use]
-    pub fn secrets_folder(&self) -> &Path {
-        self.secrets.path()
-    }
+    // --- the state of the cluster
 
-    /// Returns the index of the leader, once a running master reports a leader that runs.
-    ///
-    /// # Errors
-    /// When no leader is elected in time.
-    pub async fn leader(&mut self) -> Result<usize> {
-        let (client, masters) = (self.client.clone(), &mut self.masters);
+    /// Returns the index of the leader, once a master reports a leader that is running.
+    pub async fn leader(&self) -> Result<usize> {
         wait::until("a leader", FORM_LIMIT, async || {
             let mut seen = Vec::new();
-            for asked in 0..masters.len() {
-                let Ok(status) = client.status(asked).await else { continue };
-                let leads = masters.iter().position(|master| master.process.name() == status.leader);
-                match leads {
-                    Some(index) if masters[index].process.is_running() => return Ok(index),
-                    _ => seen.push(format!("{} says {:?}", status.name, status.leader)),
+            for index in (0..self.masters.len()).filter(|index| self.masters[*index].is_running()) {
+                let Ok(status) = self.client.status(index).await else { continue };
+                match self.masters.iter().position(|master| master.name() == status.leader) {
+                    Some(leader) if self.masters[leader].is_running() => return Ok(leader),
+                    _ => seen.push(format!("{} reports {:?}", status.name, status.leader)),
                 }
             }
             Err(format!("{seen:?}"))
@@ -223,8 +241,6 @@ impl Deployment {
         .await
     }
 
-    /// # Errors
-    /// When they are not in time.
     pub async fn all_nodes_ready(&self) -> Result<()> {
         let wanted = self.agents.len();
         wait::until(&format!("{wanted} nodes ready"), FORM_LIMIT, async || {
@@ -235,297 +251,106 @@ impl Deployment {
         .await
     }
 
-    /// Waits until a service has exactly this many Ready instances, and no others are wanted.
-    ///
-    /// # Errors
-    /// When this state is not reached in time.
+    /// Waits until a service has exactly this many Ready instances, and no others are desired.
     pub async fn ready(&self, service: &str, count: usize, limit: Duration) -> Result<Vec<Instance>> {
-        ready(&self.client, service, count, limit).await
+        status::ready(&self.client, service, count, limit).await
     }
 
-    /// Runs `skein` with the masters of this cluster, and returns its standard output.
-    ///
-    /// # Errors
-    /// When the command fails, with its output.
-    pub async fn skein(&self, arguments: &[&str]) -> Result<String> {
-        let masters = self.masters.iter().map(|master| master.access.as_str()).collect::<Vec<_>>().join(",");
-        self.run_skein(("SKEIN_MASTERS", &masters), arguments).await
-    }
+    // --- containers, as the Docker daemons of the machines that are on report them
 
-    /// Runs `skein` as a user who has [logged in](Self::log_in), and returns its standard output.
-    ///
-    /// # Errors
-    /// When the command fails, with its output.
-    pub async fn skein_as(&self, user: &str, arguments: &[&str]) -> Result<String> {
-        let contexts = path(&self.folder().join(format!("{user}.toml")))?;
-        self.run_skein(("SKEIN_CONTEXTS", &contexts), arguments).await
-    }
-
-    async fn run_skein(&self, masters: (&str, &str), arguments: &[&str]) -> Result<String> {
-        let output = process::run("skein", arguments, &[masters, ("NO_COLOR", "1")], self.folder()).await?;
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        if !output.status.success() {
-            bail!("skein {}: {}\n{out}\n{err}", arguments.join(" "), output.status);
+    /// Returns the cluster's containers, including stopped ones.
+    pub async fn all_containers(&self) -> Result<Vec<Container>> {
+        let mut all = Vec::new();
+        for agent in self.agents.iter().filter(|agent| agent.machine.is_on()) {
+            all.extend(agent.machine.docker().await?.of_cluster(&self.cluster_id).await?);
         }
-        Ok(out.into_owned())
+        Ok(all)
     }
 
-    /// Returns the running containers of the cluster.
-    ///
-    /// # Errors
-    /// When Docker does not answer.
+    /// Returns the cluster's running containers.
     pub async fn containers(&self) -> Result<Vec<Container>> {
-        self.docker.running(&self.cluster_id).await
+        let mut all = self.all_containers().await?;
+        all.retain(|container| container.running);
+        Ok(all)
     }
 
-    /// Waits until no container of the cluster is left on this machine, running or stopped.
-    ///
-    /// # Errors
-    /// When a container remains.
+    pub async fn container_of(&self, instance: &Instance) -> Result<Container> {
+        let id = &instance.observed.as_ref().context("the instance has started")?.container_id;
+        let container = self.node(&instance.node_name)?.docker().await?.inspect(id).await?;
+        container.with_context(|| format!("{} has no container", instance.name))
+    }
+
+    /// Kills the process of a container like `docker kill`.
+    pub async fn kill_container(&self, container: &Container) -> Result<()> {
+        self.node(&container.machine)?.docker().await?.kill(&container.id).await
+    }
+
+    /// Waits until no container of the cluster is left, running or stopped.
     pub async fn no_containers(&self, limit: Duration) -> Result<()> {
         wait::until("no container is left", limit, async || {
-            let left =
-                self.docker.of_cluster(&self.cluster_id).await.map_err(|error| format!("{error:#}"))?;
-            let names: Vec<_> = left.iter().map(|container| &container.name).collect();
-            wait::expect(left.is_empty(), || format!("{names:?}"))
+            let left = self.all_containers().await.map_err(|error| format!("{error:#}"))?;
+            wait::expect(left.is_empty(), || format!("{:?}", names(&left)))
         })
         .await
     }
 
     /// Checks that every container in `before` still runs with the same process.
-    ///
-    /// # Errors
-    /// Names the containers that do not.
     pub async fn check_untouched(&self, before: &[Container]) -> Result<()> {
         let now = self.containers().await?;
-        let touched: Vec<_> = before
-            .iter()
-            .filter(|container| !now.iter().any(|later| container.is_untouched(later)))
-            .map(|container| &container.name)
-            .collect();
-        if !touched.is_empty() {
-            bail!("containers were touched: {touched:?}");
-        }
+        let touched =
+            before.iter().filter(|container| !now.iter().any(|later| container.is_untouched(later)));
+        let touched = names(touched);
+        ensure!(touched.is_empty(), "containers were touched: {touched:?}");
         Ok(())
     }
 
-    /// Ends a measurement. Dropping the value stops everything, without writing the logs.
-    pub fn abandon(mut self) {
-        self.finished = true;
-    }
-
-    /// Marks the test as successful, so that the logs are not shown.
-    pub fn done(&mut self) {
-        self.finished = true;
-    }
-
-    /// Checks at the end of a test that everything still runs that should, that the logs have only the `expected`
-    /// [`warnings`], and that no container of the cluster is left.
-    ///
-    /// # Errors
-    /// The first check that fails.
-    pub async fn finish(mut self, expected: &[&[&str]]) -> Result<()> {
-        let left = self.docker.of_cluster(&self.cluster_id).await?;
-        if !left.is_empty() {
-            bail!(
-                "containers are left: {:?}",
-                left.iter().map(|container| &container.name).collect::<Vec<_>>()
-            );
+    /// Checks at the end of a test that no container of the cluster is left, that all processes stop cleanly, and that
+    /// the logs have only the `expected` [`warnings`].
+    pub async fn finish(self, expected: &[&[&str]]) -> Result<()> {
+        let left = self.all_containers().await?;
+        ensure!(left.is_empty(), "containers are left: {:?}", names(&left));
+        let uninstall = async |agent: &Unit| {
+            agent.stop().await?;
+            agent.machine.run("skein-agent uninstall").await
+        };
+        try_join_all(self.agents.iter().filter(|agent| agent.is_running()).map(uninstall)).await?;
+        for master in self.masters.iter().filter(|master| master.is_running()) {
+            master.stop().await?;
         }
-        let allowed = [expected, &[warnings::SILENT_NODES]].concat().concat();
-        let mut complaints = Vec::new();
-        for process in self.agents.iter_mut().chain(self.masters.iter_mut().map(|master| &mut master.process))
-        {
-            if process.is_running() {
-                let status = process.end().await?;
-                if !status.success() {
-                    complaints.push(format!("{} ended with {status} on SIGTERM", process.name()));
-                }
-            }
-            complaints.extend(process.complaints(&allowed));
-        }
-        for agent in self.agents.iter().filter(|_| self.has_names) {
-            let folder = self.folder.path().join(agent.name());
-            let secrets = path(self.secrets.path())?;
-            let arguments = ["uninstall", "--data-dir", &path(&folder)?, "--secrets-dir", &secrets];
-            let output = process::run("skein-agent", &arguments, &[], self.folder.path()).await?;
-            if !output.status.success() {
-                complaints.push(format!("uninstall: {}", String::from_utf8_lossy(&output.stderr)));
-            }
-        }
+        let allowed = [expected, &[warnings::FORMING, warnings::SILENT_NODES]].concat().concat();
+        let units = self.agents.iter().chain(&self.masters);
+        let complaints: Vec<_> = units.flat_map(|unit| unit.complaints(&allowed)).collect();
         if !complaints.is_empty() {
-            bail!("the logs complain:\n{}", complaints.join("\n"));
+            bail!("unexpected lines in the logs:\n{}", complaints.join("\n"));
         }
-        self.done();
+        self.machines.passed();
         Ok(())
     }
 }
 
-impl Drop for Deployment {
-    fn drop(&mut self) {
-        if self.finished {
-            return;
-        }
-        for process in self.agents.iter().chain(self.masters.iter().map(|master| &master.process)) {
-            eprintln!("--- the end of {}'s log\n{}", process.name(), process.tail());
-        }
-        if std::env::var_os("SKEIN_TEST_KEEP").is_some() {
-            self.folder.disable_cleanup(true);
-            eprintln!("--- kept {}", self.folder.path().display());
-        }
+async fn boot(machines: &Machines, number: u8, options: &Options) -> Result<Machine> {
+    let machine = machines.add(&format!("n{number}"), number).await?;
+    if options.host_disk {
+        let data = format!("{SHARED}/data/{number}");
+        machine.run(&format!("mkdir -p {data}; mount --mkdir --bind {data} /var/lib/skein")).await?;
     }
-}
-
-/// Waits until a service has exactly this many Ready instances, and no others are wanted.
-///
-/// # Errors
-/// When this state is not reached in time.
-pub async fn ready(client: &Client, service: &str, count: usize, limit: Duration) -> Result<Vec<Instance>> {
-    wait::until(&format!("{count} instances of {service} ready"), limit, async || {
-        let instances = client.instances(service).await.map_err(|status| status.to_string())?;
-        let wanted =
-            instances.iter().filter(|instance| instance.desired() == skein_proto::v1::Desired::Run).count();
-        let ready: Vec<_> = instances.iter().filter(|instance| watch::is_ready(instance)).cloned().collect();
-        wait::expect(ready.len() == count && wanted == count, || show_instances(&instances))?;
-        Ok(ready)
-    })
-    .await
-}
-
-/// Describes each instance in one line, for failure messages.
-#[must_use]
-pub fn show_instances(instances: &[Instance]) -> String {
-    instances
-        .iter()
-        .map(|instance| {
-            let observed = instance.observed.clone().unwrap_or_default();
-            format!(
-                "\n  {} {} on {:?}: {:?}, attempt {} {:?}{} {} {}",
-                instance.id,
-                instance.name,
-                instance.node_name,
-                instance.desired(),
-                observed.attempt,
-                observed.phase(),
-                if instance.lost { ", lost" } else { "" },
-                observed.message,
-                instance.explanation
-            )
-        })
-        .collect()
-}
-
-/// Describes each node in one line, for failure messages.
-#[must_use]
-pub fn show_nodes(nodes: &[Node]) -> String {
-    nodes
-        .iter()
-        .map(|node| {
-            let name =
-                node.description.as_ref().map(|description| description.name.clone()).unwrap_or_default();
-            format!("\n  {name}: {:?} {:?} {}", node.liveness(), node.availability(), node.liveness_reason)
-        })
-        .collect()
-}
-
-fn define_masters(count: usize, flags: &Flags, folder: &Path) -> Result<Vec<Master>> {
-    let mut named = Vec::new();
-    for number in 1..=count {
-        named.push((format!("m{number}"), Port::reserve()?, Port::reserve()?));
+    if options.earlier.is_some() {
+        // The first release does not notify systemd when it has started.
+        machine.write("/etc/systemd/system/skein-.service.d/earlier.conf", "[Service]\nType=exec\n")?;
+        machine.master().use_binary_in(EARLIER_BINARIES).await?;
+        machine.agent().use_binary_in(EARLIER_BINARIES).await?;
     }
-    let initial =
-        named.iter().map(|(name, _, cluster)| format!("{name}={cluster}")).collect::<Vec<_>>().join(",");
-    let first = named.first().map(|(_, api, _)| api.address()).unwrap_or_default();
-    (1..)
-        .zip(named)
-        .map(|(number, (name, api, cluster))| {
-            let mut arguments = words(&["run", "--name", &name]);
-            arguments.extend(words(&["--data-dir", &path(&folder.join(&name))?]));
-            arguments.extend(words(&[
-                "--api-address",
-                &api.address(),
-                "--cluster-address",
-                &cluster.address(),
-            ]));
-            arguments.extend(words(&["--initial-masters", &initial]));
-            if flags.metrics {
-                arguments.extend(words(&["--metrics-address", &metrics(&first, MASTERS_FROM + number)?]));
-            }
-            let mut access = api.address();
-            if flags.secured {
-                let socket = path(&folder.join(format!("{name}.sock")))?;
-                arguments.extend(words(&["--cluster-key-file", &path(&folder.join(KEY))?]));
-                arguments.extend(words(&["--socket", &socket]));
-                access = format!("unix:{socket}");
-            }
-            arguments.extend(flags.master.iter().cloned());
-            let process = define(&name, "skein-master", arguments, flags, folder)?;
-            Ok(Master { process, api, access, cluster })
-        })
-        .collect()
+    Ok(machine)
 }
 
-fn define_agent(
-    number: usize,
-    masters: &[String],
-    flags: &Flags,
-    [folder, secrets]: [&Path; 2],
-) -> Result<Process> {
-    let name = &format!("n{number}");
-    let mut arguments = words(&["run", "--name", name]);
-    // A join token names the masters.
-    if !flags.secured {
-        arguments.extend(words(&["--masters", &masters.join(",")]));
-    }
-    arguments.extend(words(&["--data-dir", &path(&folder.join(name))?, "--advertise-address", "127.0.0.1"]));
-    arguments.extend(words(&["--ingress-address", &ingress(&masters[0], number)?]));
-    let server = if flags.names { name_server(&masters[0], number)? } else { "off".to_owned() };
-    arguments.extend(words(&["--dns-address", &server]));
-    if flags.metrics {
-        arguments.extend(words(&["--metrics-address", &metrics(&masters[0], number)?]));
-    }
-    arguments.extend(words(&["--label", &format!("name={name}")]));
-    arguments.extend(flags.agent.iter().cloned());
-    let mut process = define(name, "skein-agent", arguments, flags, folder)?;
-    // Earlier versions do not know this setting, and refuse unknown flags.
-    process.set_variable("SKEIN_AGENT_SECRETS_DIR", &path(secrets)?);
-    Ok(process)
+fn api_address(master: &Unit) -> String {
+    address(master, API_PORT)
 }
 
-fn define(
-    name: &str,
-    program: &str,
-    arguments: Vec<String>,
-    flags: &Flags,
-    folder: &Path,
-) -> Result<Process> {
-    let mut process = Process::new(name, program, arguments, folder)?;
-    if let Some(programs) = &flags.programs {
-        process.move_to(programs)?;
-    }
-    Ok(process)
+fn address(unit: &Unit, port: u16) -> String {
+    format!("{}:{port}", unit.machine.address())
 }
 
-/// Returns a loopback address for this agent alone, derived from the port of the first master.
-fn ingress(master: &str, number: usize) -> Result<String> {
-    let port: u16 = master.rsplit(':').next().context("an address")?.parse()?;
-    Ok(format!("127.{}.{}.{number}", 1 + (port >> 8) % 254, port & 255))
-}
-
-fn metrics(master: &str, number: usize) -> Result<String> {
-    Ok(format!("{}:7080", ingress(master, number)?))
-}
-
-/// Returns another address for this agent, which containers can reach.
-fn name_server(master: &str, number: usize) -> Result<String> {
-    let address = ingress(master, number)?;
-    Ok(address.replacen("127.", "10.", 1))
-}
-
-fn words(words: &[&str]) -> Vec<String> {
-    words.iter().map(ToString::to_string).collect()
-}
-
-fn path(path: &Path) -> Result<String> {
-    path.to_str().map(ToOwned::to_owned).context("a path in UTF-8")
+fn names<'a>(containers: impl IntoIterator<Item = &'a Container>) -> Vec<&'a str> {
+    containers.into_iter().map(|container| container.name.as_str()).collect()
 }

@@ -1,7 +1,6 @@
 //! Reads the shell commands and settings of a page of the manual, so that a test runs them as they are written.
 //!
 //! Invariant: [`Page::finish`] fails if a block of the page was not used. No step can be added to a page without a test.
-//! Deliberately not here: what a command does on a machine of the test (`machines`).
 
 use std::{fs, path::Path};
 
@@ -16,14 +15,14 @@ const USED: [&str; 2] = ["sh", "toml"];
 #[derive(Debug)]
 pub struct Page {
     name: String,
-    blocks: Vec<Block>,
+    unused: Vec<Block>,
 }
 
+/// Shell commands, or lines of a settings file.
 #[derive(Debug)]
-struct Block {
+pub struct Block {
     heading: String,
-    text: String,
-    was_used: bool,
+    pub text: String,
 }
 
 impl Page {
@@ -34,7 +33,7 @@ impl Page {
     pub fn open(name: &str) -> Result<Self> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        Ok(Self { name: name.to_owned(), blocks: blocks(&text) })
+        Ok(Self { name: name.to_owned(), unused: blocks(&text) })
     }
 
     /// Reads the blocks under one heading of `docs/<name>`.
@@ -43,80 +42,57 @@ impl Page {
     /// When the page has no such blocks.
     pub fn section(name: &str, heading: &str) -> Result<Self> {
         let mut page = Self::open(name)?;
-        page.blocks.retain(|block| block.heading == heading);
-        ensure!(!page.blocks.is_empty(), "docs/{name} has no commands under {heading:?}");
+        page.unused.retain(|block| block.heading == heading);
+        ensure!(!page.unused.is_empty(), "docs/{name} has no commands under {heading:?}");
         Ok(page)
     }
 
+    /// Replaces a placeholder or an example value in all blocks that are used from now on.
+    pub fn replace(&mut self, written: &str, meant: &str) {
+        for block in &mut self.unused {
+            block.text = block.text.replace(written, meant);
+        }
+    }
+
     /// Returns the next unused block under this heading.
-    fn next(&mut self, heading: &str) -> Result<&str> {
-        let next = self.blocks.iter_mut().find(|block| block.heading == heading && !block.was_used);
-        let block =
+    pub fn next(&mut self, heading: &str) -> Result<Block> {
+        let next = self.unused.iter().position(|block| block.heading == heading);
+        let next =
             next.with_context(|| format!("docs/{} has no more blocks under {heading:?}", self.name))?;
-        block.was_used = true;
-        Ok(&block.text)
+        Ok(self.unused.remove(next))
     }
 
-    /// Runs the next commands under this heading on a machine, and returns what they print.
-    ///
-    /// # Errors
-    /// The first command that fails.
-    pub async fn follow(&mut self, heading: &str, machine: &mut Machine) -> Result<String> {
-        self.follow_on(heading, [machine]).await
-    }
-
-    /// Runs the next commands under this heading on one machine after the other.
-    ///
-    /// # Errors
-    /// The first command that fails.
-    pub async fn follow_on<'a>(
-        &mut self,
-        heading: &str,
-        machines: impl IntoIterator<Item = &'a mut Machine>,
-    ) -> Result<String> {
-        let (name, text) = (self.name.clone(), self.next(heading)?);
-        let (commands, mut printed) = (commands(text), String::new());
-        for machine in machines {
-            for command in &commands {
-                let done = machine.run(command).await;
-                let place = || format!("docs/{name}, {heading}, on {}: {command}", machine.name);
-                printed += &done.with_context(place)?;
-            }
-        }
-        Ok(printed)
-    }
-
-    /// Puts the next settings under this heading into a file in `/etc/skein`.
-    ///
-    /// # Errors
-    /// When the file cannot be changed.
-    pub fn set(&mut self, heading: &str, machine: &Machine, file: &str) -> Result<()> {
-        for line in self.next(heading)?.lines() {
-            let setting = line.split(" #").next().unwrap_or_default().trim();
-            let (key, value) = setting.split_once(" = ").with_context(|| line.to_owned())?;
-            machine.set(file, key, Some(value.trim_matches('"')))?;
-        }
-        Ok(())
-    }
-
-    /// Returns the headings and commands of all blocks that are left, in their order.
-    pub fn rest(&mut self) -> Vec<(String, Vec<String>)> {
-        let left = self.blocks.iter_mut().filter(|block| !block.was_used);
-        left.map(|block| {
-            block.was_used = true;
-            (block.heading.clone(), commands(&block.text))
-        })
-        .collect()
+    /// Runs the next block under this heading on a machine, and returns its output.
+    pub async fn follow(&mut self, heading: &str, machine: &Machine) -> Result<String> {
+        self.next(heading)?.run(machine).await.with_context(|| format!("docs/{}", self.name))
     }
 
     /// Checks that the test has used every block.
-    ///
-    /// # Errors
-    /// Names those that it has not.
     pub fn finish(self) -> Result<()> {
-        let left: Vec<_> = self.blocks.iter().filter(|block| !block.was_used).collect();
-        ensure!(left.is_empty(), "docs/{} has steps that this test does not follow: {left:?}", self.name);
+        let Self { name, unused } = self;
+        ensure!(unused.is_empty(), "docs/{name} has steps that this test does not follow: {unused:?}");
         Ok(())
+    }
+}
+
+impl Block {
+    /// Returns the block with a placeholder or an example value replaced.
+    #[must_use]
+    pub fn replace(&self, written: &str, meant: &str) -> Self {
+        Self { heading: self.heading.clone(), text: self.text.replace(written, meant) }
+    }
+
+    /// Runs the commands on a machine, and returns their output. After `reboot`, it waits for the machine.
+    pub async fn run(&self, machine: &Machine) -> Result<String> {
+        let mut output = String::new();
+        for command in commands(&self.text) {
+            let result = match command.as_str() {
+                "reboot" => machine.reboot().await.map(|()| String::new()),
+                command => machine.run(command).await,
+            };
+            output += &result.with_context(|| self.heading.clone())?;
+        }
+        Ok(output)
     }
 }
 
@@ -132,7 +108,7 @@ fn blocks(page: &str) -> Vec<Block> {
             (Some((is_used, _, text)), Some(_)) => {
                 if *is_used {
                     let text = std::mem::take(text);
-                    blocks.push(Block { heading: heading.clone(), text, was_used: false });
+                    blocks.push(Block { heading: heading.clone(), text });
                 }
                 open = None;
             }

@@ -1,8 +1,7 @@
-//! Runs one of our programs as a process that can be killed, paused and restarted, and keeps its output.
+//! Runs one of our programs as a process that can be killed and restarted, and keeps its output.
 //!
 //! Invariant: signals are sent only to a child that this value started and has not reaped yet, so the pid cannot belong
 //! to another process. Dropping the value ends the process.
-//! Deliberately not here: the flags that form a cluster (`deployment`).
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,14 +12,12 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::{wait, warnings};
+use crate::{log, wait};
 
 /// Time limit for a program to end after it was asked to.
 const END_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit of a command. Many commands wait until the cluster has reached the desired state.
 const RUN_TIMEOUT: Duration = Duration::from_mins(3);
-/// Number of lines of each log that a failure shows.
-const TAIL_LINES: usize = 40;
 
 /// Returns the path of a binary, which is in the folder above that of the test executables.
 ///
@@ -45,12 +42,8 @@ pub struct Process {
     name: String,
     program: PathBuf,
     arguments: Vec<String>,
-    environment: Vec<(String, String)>,
     log: PathBuf,
     child: Option<Child>,
-    was_killed: bool,
-    /// Files that each run leaves behind. The pid belongs to the end of each path.
-    litter: Vec<String>,
 }
 
 impl Process {
@@ -59,16 +52,7 @@ impl Process {
     /// # Errors
     /// When there is no such binary.
     pub fn new(name: &str, program: &str, arguments: Vec<String>, folder: &Path) -> Result<Self> {
-        Ok(Self {
-            name: name.to_owned(),
-            program: binary(program)?,
-            arguments,
-            environment: Vec::new(),
-            log: folder.join(format!("{name}.log")),
-            child: None,
-            was_killed: false,
-            litter: Vec::new(),
-        })
+        Ok(Self::foreign(name, &binary(program)?, arguments, folder))
     }
 
     /// Creates a process for another program, given as a path or as a name to find in PATH.
@@ -78,43 +62,8 @@ impl Process {
             name: name.to_owned(),
             program: program.to_owned(),
             arguments,
-            environment: Vec::new(),
             log: folder.join(format!("{name}.log")),
             child: None,
-            was_killed: false,
-            litter: Vec::new(),
-        }
-    }
-
-    /// Runs the program of this name in another folder from the next start on, such as that of another version.
-    ///
-    /// # Errors
-    /// When there is no such program.
-    pub fn move_to(&mut self, folder: &Path) -> Result<()> {
-        let program = self.program.file_name().context("a program")?;
-        let moved = folder.join(program);
-        if !moved.is_file() {
-            bail!("there is no {}", moved.display());
-        }
-        self.program = moved;
-        Ok(())
-    }
-
-    /// Sets an environment variable for all later starts.
-    pub fn set_variable(&mut self, name: &str, value: &str) {
-        self.environment.retain(|(known, _)| known != name);
-        self.environment.push((name.to_owned(), value.to_owned()));
-    }
-
-    /// Deletes the file with this path and the pid after each run.
-    pub fn leaves(&mut self, path: &str) {
-        self.litter.push(path.to_owned());
-    }
-
-    fn clean(&self, pid: u32) {
-        for path in &self.litter {
-            // It may be gone already.
-            let _ = fs::remove_file(format!("{path}{pid}"));
         }
     }
 
@@ -135,7 +84,6 @@ impl Process {
             .env("RUST_BACKTRACE", "1")
             .env("NO_COLOR", "1")
             .envs(std::env::var("SKEIN_TEST_LOG").map(|filter| ("SKEIN_LOG", filter)))
-            .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(output.try_clone().context("share the log")?)
             .stderr(output)
@@ -167,25 +115,7 @@ impl Process {
         }
         child.kill().with_context(|| format!("kill {}", self.name))?;
         child.wait().with_context(|| format!("wait for {}", self.name))?;
-        self.clean(child.id());
-        self.was_killed = true;
         Ok(())
-    }
-
-    /// Pauses the process with SIGSTOP.
-    ///
-    /// # Errors
-    /// When it does not run.
-    pub fn pause(&self) -> Result<()> {
-        self.signal("STOP")
-    }
-
-    /// Resumes the process with SIGCONT.
-    ///
-    /// # Errors
-    /// When it does not run.
-    pub fn resume(&self) -> Result<()> {
-        self.signal("CONT")
     }
 
     /// Sends SIGTERM, and waits until the process has ended.
@@ -208,7 +138,6 @@ impl Process {
             bail!("core dumps of {} cannot be allowed", self.name);
         }
         self.signal("ABRT")?;
-        self.was_killed = true;
         self.ended().await
     }
 
@@ -223,35 +152,20 @@ impl Process {
             child.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| "it runs".to_owned())
         })
         .await?;
-        if let Some(child) = self.child.take() {
-            self.clean(child.id());
-        }
+        self.child = None;
         Ok(status)
     }
 
     /// Returns the output of all starts.
     #[must_use]
     pub fn output(&self) -> String {
-        fs::read(&self.log).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
-    }
-
-    /// Returns the lines with WARN, ERROR or a panic that contain none of `allowed`.
-    #[must_use]
-    pub fn complaints(&self, allowed: &[&str]) -> Vec<String> {
-        self.output()
-            .lines()
-            .filter(|line| is_complaint(line) && !allowed.iter().any(|text| line.contains(text)))
-            .filter(|line| !(self.was_killed && warnings::TORN_WRITE.iter().any(|text| line.contains(text))))
-            .map(|line| format!("{}: {line}", self.name))
-            .collect()
+        log::read(&self.log)
     }
 
     /// Returns the last lines of the output.
     #[must_use]
     pub fn tail(&self) -> String {
-        let output = self.output();
-        let lines: Vec<_> = output.lines().collect();
-        lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+        log::tail(&self.output())
     }
 
     /// The child is not reaped before it is taken out of `self`, so the pid still belongs to it.
@@ -274,18 +188,8 @@ impl Drop for Process {
             // The kill fails if the process has already ended, which is fine.
             let _ = child.kill();
             let _ = child.wait();
-            self.clean(child.id());
         }
     }
-}
-
-/// The level follows the time and precedes the message.
-fn is_complaint(line: &str) -> bool {
-    let head: String = line.chars().take(80).collect();
-    head.split_whitespace().take(3).any(|word| matches!(word, "WARN" | "ERROR"))
-        || line.contains("\"level\":\"WARN\"")
-        || line.contains("\"level\":\"ERROR\"")
-        || line.contains("panicked at")
 }
 
 /// Runs one of our programs in `folder` until it ends.
@@ -300,24 +204,7 @@ pub async fn run(
 ) -> Result<Output> {
     let mut command = Command::new(binary(program)?);
     command.args(arguments).envs(environment.iter().copied());
-    finished(&mut command, &format!("{program} {}", arguments.join(" ")), folder).await
-}
-
-/// Runs a line of shell in `folder` until it ends. Our programs are found first.
-///
-/// # Errors
-/// When it does not end. The caller checks the exit code.
-pub async fn shell(line: &str, environment: &[(&str, &str)], folder: &Path) -> Result<Output> {
-    let own = binary("skein")?;
-    let own = own.parent().context("the folder of the binaries")?.display();
-    let path = format!("{own}:{}", std::env::var("PATH").unwrap_or_default());
-    let mut command = Command::new("sh");
-    command.args(["-e", "-c", line]).env("PATH", path).envs(environment.iter().copied());
-    finished(&mut command, line, folder).await
-}
-
-/// `what` names the command in errors.
-async fn finished(command: &mut Command, what: &str, folder: &Path) -> Result<Output> {
+    let what = &format!("{program} {}", arguments.join(" "));
     let stdout = folder.join("command.out");
     let stderr = folder.join("command.err");
     let mut child = command
@@ -337,23 +224,4 @@ async fn finished(command: &mut Command, what: &str, folder: &Path) -> Result<Ou
     }
     let status = waited.with_context(|| fs::read_to_string(&stderr).unwrap_or_default())?;
     Ok(Output { status, stdout: fs::read(&stdout)?, stderr: fs::read(&stderr)? })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn complaints_are_found_by_their_level() {
-        for (line, expected) in [
-            ("2026-11-23T15:00:00.000000Z  WARN skein_master::raft: no quorum", true),
-            ("2026-11-23T15:00:00.000000Z ERROR skein_master: storage", true),
-            ("2026-11-23T15:00:00.000000Z  INFO skein_agent: the last WARN is old", false),
-            ("thread 'main' panicked at src/main.rs:1:1:", true),
-            ("{\"timestamp\":\"..\",\"level\":\"WARN\"}", true),
-            ("   at src/main.rs", false),
-        ] {
-            assert_eq!(is_complaint(line), expected, "{line}");
-        }
-    }
 }

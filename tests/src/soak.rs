@@ -15,7 +15,7 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use skein_proto::v1::RestartCondition;
 
 use crate::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     spec::{Spec, service},
 };
 pub use verdict::Report;
@@ -39,7 +39,7 @@ pub struct Plan {
 /// # Errors
 /// When the cluster cannot be set up or does not recover. Violations are in the report.
 pub async fn run(plan: &Plan) -> Result<Report> {
-    let mut cluster = Deployment::start(plan.masters, plan.agents, &Flags::default()).await?;
+    let cluster = Deployment::start(plan.masters, plan.agents, &Options::default()).await?;
     println!("soak: cluster {}, seed {}, {:?} of faults", cluster.cluster_id, plan.seed, plan.time);
     cluster.client.apply(restarting(STILL).replicas(STILL_REPLICAS)).await?;
     cluster.client.apply(restarting(BUSY).replicas(3)).await?;
@@ -51,21 +51,21 @@ pub async fn run(plan: &Plan) -> Result<Report> {
     let mut faults = fault::Faults::new(StdRng::seed_from_u64(plan.seed), &cluster).await?;
     let start = Instant::now();
     while start.elapsed() < plan.time {
-        let done = faults.strike(&mut cluster).await.context("a fault")?;
+        let done = faults.strike(&cluster).await.context("a fault")?;
         println!("soak: {:>5.0?} {done}", start.elapsed());
         report.struck(&done);
         report.breaches(faults.check_still(&cluster).await?);
     }
     report.healing_from(Instant::now());
-    faults.restart_all(&mut cluster).await?;
+    faults.restart_all(&cluster).await?;
     let history = writer.stop().await?;
-    verdict::heal(&mut cluster, &history, &mut report).await?;
+    verdict::heal(&cluster, &history, &mut report).await?;
     report.breaches(faults.check_still(&cluster).await?);
     verdict::remove(&cluster, &mut report).await?;
     report.written(&history);
-    report.logs(&mut cluster).await;
+    report.logs(&cluster).await;
     if report.is_clean() {
-        cluster.done();
+        cluster.machines.passed();
     }
     Ok(report)
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariant: the report has every container that was touched, every write that was lost, and every request that failed
 //! although the manual does not say so. It says that the published ports of a node refuse connections while its agent
-//! restarts.
+//! is stopped.
 //! Deliberately not here: building the earlier version (`tests/upgrade.sh`).
 
 use std::{
@@ -12,15 +12,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use skein_proto::v1::{self, PortSpec, ServiceSpec};
 
 use crate::{
     client::reason,
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, EARLIER_BINARIES, Options},
     docker::Container,
     http,
-    process::{self, Process},
+    machines::{BINARIES, Unit},
     spec::service,
     traffic::{Counts, Shape, Traffic},
     wait,
@@ -93,33 +93,33 @@ struct Upgrade {
 /// # Errors
 /// When a step does not complete. Violations are in the report.
 pub async fn run(earlier: &Path) -> Result<Report> {
-    let present = process::binary("skein-master")?;
-    let present = present.parent().context("a folder")?;
     let mut upgrade = Upgrade::start(earlier).await?;
+    let earlier_level = upgrade.cluster.client.status(0).await?.supported_level;
     let writer = Writer::start(upgrade.cluster.client.clone(), "write");
 
     let (masters, agents) = (upgrade.cluster.masters.len(), upgrade.cluster.agents.len());
     for index in 0..masters {
-        upgrade.master("up", index, present).await?;
-        upgrade.refuses(index).await?;
+        upgrade.master("up", index, BINARIES).await?;
+        if upgrade.cluster.client.status(index).await?.supported_level > earlier_level {
+            upgrade.refuses(index).await?;
+        }
     }
     for index in 0..agents {
-        upgrade.agent("up", index, present).await?;
+        upgrade.agent("up", index, BINARIES).await?;
     }
     // The level has not risen yet, so the way back is open.
     for index in 0..agents {
-        upgrade.agent("back", index, earlier).await?;
+        upgrade.agent("back", index, EARLIER_BINARIES).await?;
     }
     for index in 0..masters {
-        upgrade.master("back", index, earlier).await?;
+        upgrade.master("back", index, EARLIER_BINARIES).await?;
     }
     // This time as the package does it on machines with a master and an agent.
     for index in 0..masters {
-        let process = &mut upgrade.cluster.masters[index].process;
-        process.set_variable("SKEIN_MASTER_UPGRADE_DELAY", UPGRADE_DELAY);
-        upgrade.master("up again", index, present).await?;
+        upgrade.cluster.masters[index].set("upgrade-delay", UPGRADE_DELAY)?;
+        upgrade.master("up again", index, BINARIES).await?;
         if index < agents {
-            upgrade.agent("up again", index, present).await?;
+            upgrade.agent("up again", index, BINARIES).await?;
         }
     }
     upgrade.level_rises().await?;
@@ -137,7 +137,7 @@ fn new_function() -> ServiceSpec {
 
 impl Upgrade {
     async fn start(programs: &Path) -> Result<Self> {
-        let flags = Flags { programs: Some(programs.to_owned()), ..Flags::default() };
+        let flags = Options { earlier: Some(programs.to_owned()), ..Options::default() };
         let cluster = Deployment::start(3, 2, &flags).await?;
         let mut spec = service(SERVICE).replicas(u32::try_from(REPLICAS)?).build();
         spec.ports.push(PortSpec {
@@ -148,7 +148,7 @@ impl Upgrade {
         cluster.client.apply(spec).await?;
         cluster.ready(SERVICE, REPLICAS, LIMIT).await?;
         let mut edges = Vec::new();
-        for address in cluster.ingresses()? {
+        for address in cluster.ingresses() {
             let edge = format!("{address}:{PORT}");
             serves(&edge).await?;
             let traffic = Traffic::start(std::slice::from_ref(&edge), SHAPE);
@@ -158,17 +158,17 @@ impl Upgrade {
         Ok(Self { cluster, edges, containers, report: Report::default() })
     }
 
-    /// Restarts a master with the program in `folder`.
-    async fn master(&mut self, direction: &str, index: usize, folder: &Path) -> Result<()> {
+    /// Restarts a master with the program in `directory`.
+    async fn master(&mut self, direction: &str, index: usize, directory: &str) -> Result<()> {
         let (began, before) = (Instant::now(), self.counts());
-        let step = restart(&mut self.cluster.masters[index].process, direction, folder).await?;
+        let step = restart(&self.cluster.masters[index], direction, directory).await?;
         self.has_caught_up(index).await.with_context(|| step.clone())?;
         self.record(step, began, &before, None).await
     }
 
-    async fn agent(&mut self, direction: &str, index: usize, folder: &Path) -> Result<()> {
+    async fn agent(&mut self, direction: &str, index: usize, directory: &str) -> Result<()> {
         let (began, before) = (Instant::now(), self.counts());
-        let step = restart(&mut self.cluster.agents[index], direction, folder).await?;
+        let step = restart(&self.cluster.agents[index], direction, directory).await?;
         self.cluster.all_nodes_ready().await.with_context(|| step.clone())?;
         self.is_steady(index).await?;
         self.cluster.ready(SERVICE, REPLICAS, LIMIT).await?;
@@ -210,7 +210,7 @@ impl Upgrade {
     async fn refuses(&self, index: usize) -> Result<()> {
         let request = v1::ApplyServiceRequest { spec: Some(new_function()), ..Default::default() };
         let expected = match self.cluster.masters.get(index + 1) {
-            Some(next) => format!("{} runs an earlier version: upgrade it", next.process.name()),
+            Some(next) => format!("{} runs an earlier version: upgrade it", next.name()),
             None => "can still go back to the version before".to_owned(),
         };
         wait::until("a function that not all masters know is refused", LIMIT, async || {
@@ -276,20 +276,18 @@ impl Upgrade {
         self.cluster.client.delete(SERVICE).await?;
         self.cluster.no_containers(LIMIT).await?;
         if self.report.is_clean() {
-            self.cluster.done();
+            self.cluster.machines.passed();
         }
         Ok(self.report)
     }
 }
 
-/// Ends a program and starts the one in `folder`. Returns the name of this step.
-async fn restart(process: &mut Process, direction: &str, folder: &Path) -> Result<String> {
-    let name = process.name().to_owned();
-    let ended = process.end().await?;
-    ensure!(ended.success(), "{name} ended with {ended}");
-    process.move_to(folder)?;
-    process.start()?;
-    Ok(format!("{direction}: {name}"))
+/// Stops a unit and starts it with the binary in this directory of its machine. Returns the name of this step.
+async fn restart(unit: &Unit, direction: &str, directory: &str) -> Result<String> {
+    unit.stop().await?;
+    unit.use_binary_in(directory).await?;
+    unit.start().await?;
+    Ok(format!("{direction}: {}", unit.name()))
 }
 
 async fn serves(edge: &str) -> Result<()> {

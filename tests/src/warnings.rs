@@ -5,6 +5,8 @@
 
 /// From masters whose peers are killed, or stopped one by one as at the end of every test.
 pub const STOPPED_MASTERS: &[&str] = &["master unreachable", "leadership was not handed on"];
+/// From a master that starts before its peers.
+pub const FORMING: &[&str] = &["a new cluster is formed when all initial masters answer"];
 /// From masters that run longer than their agents.
 pub const SILENT_NODES: &[&str] = &["too many nodes fell silent at once"];
 /// From a leader that loses its majority.

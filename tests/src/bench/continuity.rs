@@ -9,7 +9,7 @@ use super::{
 use crate::{
     continuity::{self, Step},
     death,
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     traffic::Shape,
 };
 
@@ -25,7 +25,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Table>> {
 
 /// Measures how soon balancers stop sending requests to a killed instance.
 async fn deaths(plan: &Plan) -> Result<Table> {
-    let skein = Deployment::start(3, 3, &Flags { metrics: true, ..Flags::default() }).await?;
+    let skein = Deployment::start(3, 3, &Options { metrics: true, ..crate::bench::options() }).await?;
     let (deaths, all) = death::measure(&skein, plan.kills.max(3), SHAPE).await?;
     let title = format!(
         "kill -9 of an instance, {} times, under {} requests",
@@ -43,7 +43,7 @@ async fn deaths(plan: &Plan) -> Result<Table> {
     let repeatable = all.failed - all.failed_posts;
     table.add("requests that failed", count(repeatable), None, Some(Target::AtMost(0.0)));
     table.add("POST that the killed took along", count(all.failed_posts), None, None);
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 
@@ -55,9 +55,9 @@ fn count(number: usize) -> Figure {
 }
 
 async fn steps(plan: &Plan) -> Result<Table> {
-    let mut skein = Deployment::start(3, 3, &Flags::default()).await?;
+    let skein = Deployment::start(3, 3, &crate::bench::options()).await?;
     let steps = Step::every(plan.load * DEAD_ROUNDS);
-    let (taken, all) = continuity::run(&mut skein, &steps, SHAPE).await?;
+    let (taken, all) = continuity::run(&skein, &steps, SHAPE).await?;
     let title = format!(
         "Requests that fail, of {}: {} a second on {} kept connections and {} on new ones, through 3 nodes",
         all.answered + all.failed,
@@ -73,6 +73,6 @@ async fn steps(plan: &Plan) -> Result<Table> {
     for reason in &all.reasons {
         eprintln!("failed: {reason}");
     }
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }

@@ -1,8 +1,8 @@
-//! Runs three etcd members on loopback for comparison. Only `Put` and `Status` of the API are used.
+//! Runs three etcd members for comparison. Only `Put` and `Status` of the API are used.
 //!
 //! Invariant: unused fields of a message are skipped when it is decoded. The field numbers are those of etcd.
 
-use std::{path::Path, time::Duration};
+use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result};
 use tonic::{
@@ -13,7 +13,11 @@ use tonic::{
 use tonic_prost::ProstCodec;
 
 use super::load::Template;
-use crate::{ports::Port, process::Process, wait};
+use crate::{
+    deployment::Deployment,
+    machines::{Machine, SHARED},
+    tools, wait,
+};
 
 const FORM_LIMIT: Duration = Duration::from_secs(20);
 
@@ -42,73 +46,61 @@ struct Header {
     member_id: u64,
 }
 
-/// The members, which end when this value is dropped.
+/// The members, which run as long as their machines.
 #[derive(Debug)]
 pub struct Etcd {
-    members: Vec<Process>,
-    leader: Port,
+    machines: Vec<Machine>,
+    leader: String,
 }
 
 impl Etcd {
+    /// Starts a member on the machine of each master, with its data on the same disk.
+    ///
     /// # Errors
     /// When etcd is not installed, or the members do not form a cluster.
-    pub async fn start(folder: &Path) -> Result<Self> {
-        let mut ports = Vec::new();
-        for number in 1..=3 {
-            ports.push((format!("etcd{number}"), Port::reserve()?, Port::reserve()?));
-        }
-        let initial: Vec<_> = ports.iter().map(|(name, _, peer)| format!("{name}=http://{peer}")).collect();
-        let mut members = Vec::new();
-        for (name, client, peer) in &ports {
-            let arguments = arguments(name, client, peer, &initial.join(","), folder)?;
-            let mut member = Process::foreign(name, Path::new("etcd"), arguments, folder);
-            member.start().context("etcd: run tests/setup.sh etcd first")?;
-            members.push(member);
+    pub async fn start(skein: &Deployment) -> Result<Self> {
+        fs::copy(tools::find("etcd", "etcd")?, skein.directory().join("etcd"))?;
+        let machines: Vec<_> = skein.masters.iter().map(|master| master.machine.clone()).collect();
+        let peer = |machine: &Machine| format!("http://{}:2380", machine.address());
+        let client = |machine: &Machine| format!("{}:2379", machine.address());
+        let peers: Vec<_> = machines.iter().map(|one| format!("{}={}", one.name(), peer(one))).collect();
+        for machine in &machines {
+            let (name, client, peer, peers) =
+                (machine.name(), client(machine), peer(machine), peers.join(","));
+            let start = format!(
+                "systemd-run --quiet --unit etcd {SHARED}/etcd --name {name} --data-dir /var/lib/skein/etcd \
+                 --listen-client-urls http://{client} --advertise-client-urls http://{client} \
+                 --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {peers} \
+                 --logger zap --log-level error"
+            );
+            machine.run(&start).await?;
         }
         let leader = wait::until("an etcd leader", FORM_LIMIT, async || {
-            for (_, client, _) in &ports {
-                if leads(client).await.unwrap_or(false) {
-                    return Ok(client.clone());
+            for address in machines.iter().map(client) {
+                if leads(&address).await.unwrap_or(false) {
+                    return Ok(address);
                 }
             }
             Err("none".to_owned())
         })
         .await?;
-        Ok(Self { members, leader })
+        Ok(Self { machines, leader })
     }
 
     /// Returns the address of the leader.
     #[must_use]
     pub fn address(&self) -> String {
-        self.leader.address()
+        self.leader.clone()
     }
 
     /// # Errors
-    /// When a member has ended.
+    /// When a member has exited.
     pub fn pids(&self) -> Result<Vec<u32>> {
-        self.members.iter().map(|member| member.pid().context("the member runs")).collect()
+        self.machines.iter().map(|machine| machine.service_pid("etcd").context("the member runs")).collect()
     }
 }
 
-fn arguments(name: &str, client: &Port, peer: &Port, initial: &str, folder: &Path) -> Result<Vec<String>> {
-    let data = folder.join(name);
-    let data = data.to_str().context("a path in UTF-8")?;
-    let flags = [
-        ("name", name.to_owned()),
-        ("data-dir", data.to_owned()),
-        ("listen-client-urls", format!("http://{client}")),
-        ("advertise-client-urls", format!("http://{client}")),
-        ("listen-peer-urls", format!("http://{peer}")),
-        ("initial-advertise-peer-urls", format!("http://{peer}")),
-        ("initial-cluster", initial.to_owned()),
-        ("initial-cluster-state", "new".to_owned()),
-        ("logger", "zap".to_owned()),
-        ("log-level", "error".to_owned()),
-    ];
-    Ok(flags.into_iter().map(|(flag, value)| format!("--{flag}={value}")).collect())
-}
-
-async fn leads(member: &Port) -> Result<bool> {
+async fn leads(member: &str) -> Result<bool> {
     let channel = Endpoint::from_shared(format!("http://{member}"))?.connect().await?;
     let status: StatusResponse =
         call(&mut Grpc::new(channel), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;

@@ -14,12 +14,7 @@ use super::{
     figure::{Figure, Table, Target, Unit},
     instance_watch::Sight,
 };
-use crate::{
-    client::Client,
-    deployment::{Deployment, Flags},
-    docker::Container,
-    spec, wait,
-};
+use crate::{client::Client, deployment::Deployment, spec, wait};
 
 const SERVICE: &str = "bench-failover";
 const INSTANCES: usize = 6;
@@ -30,10 +25,10 @@ const PROBE: &str = "bench-probe";
 /// # Errors
 /// When the cluster does not recover.
 pub async fn measure(plan: &Plan) -> Result<Table> {
-    let mut skein = Deployment::start(3, 3, &Flags::default()).await?;
+    let skein = Deployment::start(3, 3, &crate::bench::options()).await?;
     let (mut writes, mut moved) = (Figure::new(Unit::Seconds), Figure::new(Unit::Seconds));
     for _ in 0..plan.kills {
-        let (write, elsewhere) = Box::pin(kill_leader(&mut skein)).await?;
+        let (write, elsewhere) = Box::pin(kill_leader(&skein)).await?;
         writes.add_time(write);
         moved.add_time(elsewhere);
     }
@@ -45,26 +40,25 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     };
     table.add("→ a write is accepted", writes, swarm(11.9), Some(Target::MedianAndWorst(1.5, 3.0)));
     table.add("→ its instances run elsewhere", moved, swarm(48.3), Some(Target::AtMost(15.0)));
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 
-async fn kill_leader(skein: &mut Deployment) -> Result<(Duration, Duration)> {
+async fn kill_leader(skein: &Deployment) -> Result<(Duration, Duration)> {
     let replicas = u32::try_from(INSTANCES)?;
     skein.client.apply(spec::service(SERVICE).replicas(replicas)).await?;
     skein.ready(SERVICE, INSTANCES, LIMIT).await?;
     let leader = skein.leader().await?;
     let others: Vec<usize> = (0..skein.masters.len()).filter(|index| *index != leader).collect();
     let node = skein.agents[leader].name().to_owned();
-    let victims = containers_of(skein, leader).await?;
+    let docker = skein.agents[leader].machine.docker().await?.clone();
+    let victims = docker.of_cluster(&skein.cluster_id).await?;
     let survivor =
-        |index: usize| Client::new([skein.masters[others[index]].api.address()]).patience(Duration::ZERO);
+        |index: usize| Client::new([&skein.api_addresses()[others[index]]]).patience(Duration::ZERO);
     let (one, other) = (survivor(0), survivor(1));
 
     let begin = Instant::now();
-    skein.masters[leader].process.kill()?;
-    skein.agents[leader].kill()?;
-    let docker = skein.docker.clone();
+    tokio::try_join!(skein.masters[leader].kill(), skein.agents[leader].kill())?;
     let power_cut = tokio::spawn(async move {
         for victim in victims {
             docker.kill(&victim.id).await?;
@@ -77,24 +71,11 @@ async fn kill_leader(skein: &mut Deployment) -> Result<(Duration, Duration)> {
     let elsewhere = begin.elapsed();
     power_cut.await.context("kill the containers")??;
 
-    skein.masters[leader].process.start()?;
-    skein.agents[leader].start()?;
+    skein.masters[leader].start().await?;
+    skein.agents[leader].start().await?;
     skein.all_nodes_ready().await?;
     super::remove(skein, SERVICE).await?;
     Ok((write, elsewhere))
-}
-
-/// Returns the containers of the agent on the same machine as this master.
-async fn containers_of(skein: &Deployment, index: usize) -> Result<Vec<Container>> {
-    let name = skein.agents[index].name().to_owned();
-    let nodes = skein.client.nodes().await?;
-    let node = nodes
-        .into_iter()
-        .find(|node| node.description.as_ref().is_some_and(|description| description.name == name));
-    let id = node.with_context(|| format!("node {name}"))?.id;
-    let mut all = skein.containers().await?;
-    all.retain(|container| container.label("io.skein.node") == id);
-    Ok(all)
 }
 
 /// Writes through both masters at once, and retries each as soon as it answers. A follower may hold a write until there

@@ -15,10 +15,7 @@ use super::{
     instance_watch::Sight,
     process_usage,
 };
-use crate::{
-    deployment::{Deployment, Flags},
-    process, spec,
-};
+use crate::{deployment::Deployment, process, spec};
 
 /// Time until memory that is needed only at startup has been released.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -33,13 +30,13 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     for program in ["skein-master", "skein-agent"] {
         evict(program).with_context(|| format!("removing {program} from the page cache"))?;
     }
-    let mut skein = Deployment::start(3, 1, &Flags::default()).await?;
+    let skein = Deployment::start(3, 1, &crate::bench::options()).await?;
     let mut figures = [Unit::Megabytes; 3].map(Figure::new);
     for _ in 0..plan.rounds {
         time::sleep(SETTLE / 5).await; // polls: nothing, measures what idle processes hold
         let leads = skein.leader().await?;
         for (index, master) in skein.masters.iter().enumerate() {
-            let memory = process_usage::memory(master.process.pid().context("the master runs")?)?;
+            let memory = process_usage::memory(master.pid().context("the master runs")?)?;
             figures[usize::from(index != leads)].add(memory);
         }
         figures[2].add(process_usage::memory(skein.agents[0].pid().context("the agent runs")?)?);
@@ -55,7 +52,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     table.add(what, cpu, None, Some(Target::AtMost(1.0)));
     let what = format!("agent: memory that it holds for {CONTAINERS} instances");
     table.add(what, memory, None, Some(Target::AtMost(2.0)));
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 

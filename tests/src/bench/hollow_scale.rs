@@ -15,11 +15,7 @@ use super::{
     instance_watch::Sight,
     process_usage,
 };
-use crate::{
-    deployment::{Deployment, Flags},
-    process::Process,
-    spec, wait,
-};
+use crate::{deployment::Deployment, process::Process, spec, wait};
 
 const LIMIT: Duration = Duration::from_secs(300);
 const PAGE: u32 = 1_000;
@@ -29,7 +25,7 @@ const SETTLE: Duration = Duration::from_secs(10);
 /// # Errors
 /// When the cluster does not reach the desired state.
 pub async fn measure(plan: &Plan) -> Result<Table> {
-    let mut skein = Deployment::start(3, 0, &Flags::default()).await?;
+    let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
     let (few, many) = plan.nodes;
     let mut table = Table::new("Hollow agents", "");
     let first = flock(&skein, 0, few)?;
@@ -37,7 +33,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     let mut joined = Figure::new(Unit::Seconds);
     joined.add_time(nodes);
     table.add(format!("{few} agents started → all nodes Ready"), joined, None, None);
-    idle(&mut skein, plan, few, &mut table).await?;
+    idle(&skein, plan, few, &mut table).await?;
 
     let mut running = Figure::new(Unit::Seconds);
     for round in 0..plan.rounds {
@@ -48,9 +44,9 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
 
     let second = flock(&skein, few, many - few)?;
     nodes_ready(&skein, many).await?;
-    idle(&mut skein, plan, many, &mut table).await?;
+    idle(&skein, plan, many, &mut table).await?;
     drop((first, second));
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 
@@ -59,7 +55,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
 /// # Errors
 /// When the cluster does not reach the desired state.
 pub async fn fill(plan: &Plan) -> Result<Table> {
-    let mut skein = Deployment::start(3, 0, &Flags::default()).await?;
+    let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
     let (_, nodes) = plan.nodes;
     let (services, each) = plan.fill;
     let mut table = Table::new("A large cluster, filled at once", "");
@@ -81,19 +77,20 @@ pub async fn fill(plan: &Plan) -> Result<Table> {
     table.add(format!("{what}: apply → running"), running, None, Some(Target::AtMost(30.0)));
     let leader = skein.leader().await?;
     let mut memory = Figure::new(Unit::Megabytes);
-    memory.add(process_usage::memory(skein.masters[leader].process.pid().context("the leader runs")?)?);
+    memory.add(process_usage::memory(skein.masters[leader].pid().context("the leader runs")?)?);
     table.add("leader's memory then", memory, None, None);
     drop(flocks);
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 
 /// Starts a process with the agents of these numbers.
 fn flock(skein: &Deployment, first: usize, count: usize) -> Result<Process> {
-    let masters: Vec<_> = skein.masters.iter().map(|master| master.api.address()).collect();
+    let masters = skein.api_addresses();
     let arguments =
         [format!("--masters={}", masters.join(",")), format!("--first={first}"), format!("--agents={count}")];
-    let mut process = Process::new(&format!("hollow-{first}"), "hollow", arguments.to_vec(), skein.folder())?;
+    let mut process =
+        Process::new(&format!("hollow-{first}"), "hollow", arguments.to_vec(), skein.directory())?;
     process.start()?;
     Ok(process)
 }
@@ -124,12 +121,12 @@ async fn ready_nodes(skein: &Deployment) -> Result<usize> {
     }
 }
 
-async fn idle(skein: &mut Deployment, plan: &Plan, nodes: usize, table: &mut Table) -> Result<()> {
+async fn idle(skein: &Deployment, plan: &Plan, nodes: usize, table: &mut Table) -> Result<()> {
     time::sleep(SETTLE).await; // polls: nothing, what follows is to be idle
     let (mut cpu, mut memory) = (Figure::new(Unit::Percent), Figure::new(Unit::Megabytes));
     for _ in 0..plan.rounds {
         let leader = skein.leader().await?;
-        let pid = skein.masters[leader].process.pid().context("the leader runs")?;
+        let pid = skein.masters[leader].pid().context("the leader runs")?;
         cpu.add(process_usage::cpu(pid, plan.load).await?);
         memory.add(process_usage::memory(pid)?);
     }

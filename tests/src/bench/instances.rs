@@ -4,7 +4,7 @@
 //! Invariant: both sides start the same image in the same engine, eight at a time, and are measured in turn. The time
 //! ends when a user can see the result, which is when a watch reports Ready.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -17,7 +17,7 @@ use super::{
     instance_watch::Sight,
 };
 use crate::{
-    deployment::{Deployment, Flags},
+    deployment::Deployment,
     docker::Docker,
     spec::{self, SAMPLE_IMAGE},
 };
@@ -30,13 +30,14 @@ const LABEL: &str = "io.skein.test";
 /// # Errors
 /// When the cluster or the engine does not work.
 pub async fn measure(plan: &Plan) -> Result<Table> {
-    let skein = Deployment::start(3, 1, &Flags::default()).await?;
+    let skein = Deployment::start(3, 1, &crate::bench::options()).await?;
     let mut table = Table::new("Instances: apply → running, one node", "bare engine, 8-way");
+    let docker = skein.agents[0].machine.docker().await?;
     let mut bare_start = None;
     for count in COUNTS {
         let (mut ours, mut bare) = (Figure::new(Unit::Milliseconds), Figure::new(Unit::Milliseconds));
         for round in 0..plan.rounds {
-            bare.add_time(start_bare(&skein.docker, count, round).await?);
+            bare.add_time(start_bare(docker, count, round).await?);
             ours.add_time(apply(&skein, &format!("bench-{count}-{round}"), count).await?);
         }
         if count == 1 {
@@ -48,7 +49,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     }
     let replaced = Box::pin(replace(&skein, plan.rounds)).await?;
     table.add("kill → replacement running", replaced, bare_start, Some(Target::AtMostBesidePlus(100.0)));
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 
@@ -65,13 +66,11 @@ async fn start_bare(docker: &Docker, count: usize, round: usize) -> Result<Durat
     let time = begin.elapsed();
     stream::iter(&started)
         .for_each_concurrent(AT_ONCE, async |each| {
-            if let Err(error) = docker.remove(&each.id).await {
+            if let Err(error) = docker.remove(each).await {
                 eprintln!("bench: {error:#}");
             }
         })
         .await;
-    // Dropping a container removes it again, and blocks on its own runtime while doing so.
-    tokio::task::spawn_blocking(move || drop(started)).await.context("clean up")?;
     Ok(time)
 }
 
@@ -96,7 +95,7 @@ async fn replace(skein: &Deployment, rounds: usize) -> Result<Figure> {
         sight.until(LIMIT, |ready| ready.count(name) == 1).await?;
         let running = skein.containers().await?;
         let container = running.first().context("the container")?;
-        let docker = Arc::new(skein.docker.clone());
+        let docker = skein.agents[0].machine.docker().await?.clone();
         let id = container.id.clone();
         let begin = Instant::now();
         let kill = tokio::spawn(async move { docker.kill(&id).await });

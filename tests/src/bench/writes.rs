@@ -21,7 +21,7 @@ use super::{
     process_usage,
 };
 use crate::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     spec,
 };
 
@@ -94,11 +94,11 @@ async fn in_turn(ours: &Side, theirs: &Side, clients: usize, plan: &Plan) -> Res
 /// # Errors
 /// When one of the clusters does not work.
 pub async fn measure(plan: &Plan) -> Result<Table> {
-    let mut skein = Deployment::start(3, 0, &Flags::default()).await?;
-    let etcd = Etcd::start(skein.folder()).await?;
+    let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
+    let etcd = Etcd::start(&skein).await?;
     let counts = plan.clients.map_or(CLIENTS.to_vec(), |clients| vec![clients]);
     let most = counts.iter().copied().max().unwrap_or_default();
-    let ours = masters(&mut skein, most, None).await?;
+    let ours = masters(&skein, most, None).await?;
     let value = "v".repeat(VALUE_BYTES);
     let theirs = Side {
         server: Server::plain(etcd.address()),
@@ -119,8 +119,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
         );
         table.add(format!("{clients} clients: CPU of a write"), skein.cpu, Some(etcd.cpu), None);
     }
-    drop(etcd);
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 
@@ -129,13 +128,13 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
 /// # Errors
 /// When one of the clusters does not work.
 pub async fn encryption(plan: &Plan) -> Result<Table> {
-    let mut secured = Deployment::start(3, 0, &Flags { secured: true, ..Flags::default() }).await?;
-    let mut plain = Deployment::start(3, 0, &Flags::default()).await?;
+    let secured = Deployment::start(3, 0, &Options { secured: true, ..crate::bench::options() }).await?;
+    let plain = Deployment::start(3, 0, &crate::bench::options()).await?;
     let counts = plan.clients.map_or(CLIENTS.to_vec(), |clients| vec![clients]);
     let most = counts.iter().copied().max().unwrap_or_default();
     let login = login(&secured).await?;
-    let ours = masters(&mut secured, most, Some(login)).await?;
-    let theirs = masters(&mut plain, most, None).await?;
+    let ours = masters(&secured, most, Some(login)).await?;
+    let theirs = masters(&plain, most, None).await?;
     let mut table =
         Table::new("Committed writes of a secured cluster, 256 bytes, three masters", "plain text");
     for clients in counts {
@@ -144,21 +143,21 @@ pub async fn encryption(plan: &Plan) -> Result<Table> {
         table.add(format!("{clients} clients: writes"), with.rate, Some(without.rate), target);
         table.add(format!("{clients} clients: CPU of a write"), with.cpu, Some(without.cpu), None);
     }
-    secured.abandon();
-    plain.abandon();
+    secured.machines.passed();
+    plain.machines.passed();
     Ok(table)
 }
 
 /// Creates a service for each client, and returns the masters as one side.
-async fn masters(cluster: &mut Deployment, clients: usize, login: Option<Login>) -> Result<Side> {
+async fn masters(cluster: &Deployment, clients: usize, login: Option<Login>) -> Result<Side> {
     for number in 0..clients {
         cluster.client.apply(service(number)).await?;
     }
     let value = "v".repeat(VALUE_BYTES);
     let leader = cluster.leader().await?;
-    let pids = cluster.masters.iter().map(|master| master.process.pid().context("the master runs"));
+    let pids = cluster.masters.iter().map(|master| master.pid().context("the master runs"));
     Ok(Side {
-        server: Server { address: cluster.masters[leader].api.address(), login },
+        server: Server { address: cluster.api_addresses().swap_remove(leader), login },
         pids: pids.collect::<Result<_>>()?,
         templates: (0..clients).map(|number| update(number, &value)).collect::<Result<_>>()?,
     })

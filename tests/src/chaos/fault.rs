@@ -1,17 +1,19 @@
 //! The faults, and how each of them is repaired.
 
-use std::{fmt, fs, time::Duration};
+use std::{fmt, time::Duration};
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
+use futures_util::future::try_join_all;
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::{
-    masters::{COUNT, Masters},
-    network::Network,
+use crate::{
+    deployment::Deployment,
+    machines::{Machine, Unit},
+    spec, wait,
 };
-use crate::{spec, wait};
 
+pub const MASTERS: usize = 3;
 /// Faults last up to this long: several elections.
 const LONGEST_MS: u64 = 5_000;
 const SHORTEST_MS: u64 = 1_000;
@@ -32,6 +34,10 @@ pub enum Case {
     KillFollower,
     /// All masters are killed at once.
     KillAll,
+    /// The leader's machine loses power, and with it all writes that were not synced.
+    PowerOffLeader,
+    /// All machines lose power at the same time.
+    PowerOffAll,
     /// The leader stands still, and goes on later.
     PauseLeader,
     /// The other masters do not reach the leader, and it does not reach them. Clients reach all.
@@ -59,48 +65,48 @@ impl fmt::Display for Case {
 }
 
 /// Causes the fault, lets it last for a random time, and repairs it.
-pub async fn strike(case: Case, masters: &mut Masters, network: &Network, random: &mut StdRng) -> Result<()> {
+pub async fn strike(case: Case, masters: &Deployment, random: &mut StdRng) -> Result<()> {
     let leader = masters.leader().await?;
-    let follower = (leader + random.random_range(1..COUNT)) % COUNT;
+    let follower = (leader + random.random_range(1..MASTERS)) % MASTERS;
     let time = Duration::from_millis(random.random_range(SHORTEST_MS..LONGEST_MS));
     match case {
         Case::KillLeader => restart(masters, &[leader], time).await,
         Case::KillFollower => restart(masters, &[follower], time).await,
         Case::KillAll => restart(masters, &[0, 1, 2], time).await,
+        Case::PowerOffLeader => lose_power(masters, &[leader], time).await,
+        Case::PowerOffAll => lose_power(masters, &[0, 1, 2], time).await,
         Case::PauseLeader => {
-            masters.processes[leader].pause()?;
+            masters.masters[leader].pause()?;
             wait::let_pass(time).await;
-            masters.processes[leader].resume()
+            masters.masters[leader].resume()
         }
-        Case::IsolateLeader => cut(network, &isolated(leader), time).await,
-        Case::IsolateFollower => cut(network, &isolated(follower), time).await,
-        Case::DeafLeader => cut(network, &others(leader).map(|other| (other, leader)), time).await,
-        Case::MuteLeader => cut(network, &others(leader).map(|other| (leader, other)), time).await,
-        Case::BrokenLink => cut(network, &[(leader, follower), (follower, leader)], time).await,
+        Case::IsolateLeader => cut(masters, &isolated(leader), time).await,
+        Case::IsolateFollower => cut(masters, &isolated(follower), time).await,
+        Case::DeafLeader => cut(masters, &others(leader).map(|other| (other, leader)), time).await,
+        Case::MuteLeader => cut(masters, &others(leader).map(|other| (leader, other)), time).await,
+        Case::BrokenLink => cut(masters, &[(leader, follower), (follower, leader)], time).await,
         Case::FlappingLink => {
             let step = time / 4;
             for _ in 0..FLAPS {
-                cut(network, &isolated(follower), step).await?;
+                cut(masters, &isolated(follower), step).await?;
                 wait::let_pass(step).await;
             }
             Ok(())
         }
         Case::PacketLoss => {
-            (0..COUNT).try_for_each(|member| network.lose(member, LOSS))?;
-            wait::let_pass(time * 2).await;
-            network.heal()
+            let rule = format!("-i eth0 -m statistic --mode random --probability {LOSS}");
+            drop_packets(masters, (0..MASTERS).map(|master| (master, rule.clone())).collect(), time * 2).await
         }
         Case::FullDisk => fill_disk(masters, leader).await,
     }
 }
 
 /// Nothing new is accepted on a full disk, but something can be deleted. Then there is room again.
-async fn fill_disk(masters: &mut Masters, leader: usize) -> Result<()> {
+async fn fill_disk(masters: &Deployment, leader: usize) -> Result<()> {
     masters.client.apply(spec::service(SPARE).replicas(0)).await?;
-    let filler = masters.folder(leader).join("filler");
-    fs::write(&filler, vec![0; usize::try_from(super::masters::DISK_BYTES)?])
-        .err()
-        .context("the disk has no end")?;
+    let machine = &masters.masters[leader].machine;
+    // It fails when it has allocated all free blocks.
+    machine.run("! fallocate --length 1T /filler").await?;
     wait::until("new work is refused", LIMIT, async || {
         match masters.client.apply(spec::service(SPARE).replicas(1)).await {
             Err(status) if status.message().contains("disk") => Ok(()),
@@ -109,26 +115,48 @@ async fn fill_disk(masters: &mut Masters, leader: usize) -> Result<()> {
     })
     .await?;
     masters.client.delete(SPARE).await.context("deletions go on")?;
-    fs::remove_file(&filler).context("remove the filler")
+    machine.run("rm /filler").await.map(drop)
 }
 
-async fn restart(masters: &mut Masters, chosen: &[usize], after: Duration) -> Result<()> {
-    for index in chosen {
-        masters.processes[*index].kill()?;
-    }
+async fn restart(masters: &Deployment, chosen: &[usize], after: Duration) -> Result<()> {
+    let chosen = || chosen.iter().map(|index| &masters.masters[*index]);
+    try_join_all(chosen().map(Unit::kill)).await?;
     wait::let_pass(after).await;
-    chosen.iter().try_for_each(|index| masters.processes[*index].start())
+    try_join_all(chosen().map(Unit::start)).await.map(drop)
+}
+
+async fn lose_power(masters: &Deployment, chosen: &[usize], time: Duration) -> Result<()> {
+    let chosen = || chosen.iter().map(|index| &masters.masters[*index].machine);
+    try_join_all(chosen().map(Machine::power_off)).await?;
+    wait::let_pass(time).await;
+    try_join_all(chosen().map(Machine::boot)).await.map(drop)
 }
 
 /// Drops the packets of these senders for these receivers.
-async fn cut(network: &Network, ways: &[(usize, usize)], time: Duration) -> Result<()> {
-    ways.iter().try_for_each(|(from, to)| network.cut(*from, *to))?;
-    wait::let_pass(time).await;
-    network.heal()
+async fn cut(masters: &Deployment, ways: &[(usize, usize)], time: Duration) -> Result<()> {
+    let rule =
+        |(from, to): &(usize, usize)| (*to, format!("-s {}", masters.masters[*from].machine.address()));
+    drop_packets(masters, ways.iter().map(rule).collect(), time).await
 }
 
-fn others(member: usize) -> [usize; COUNT - 1] {
-    [(member + 1) % COUNT, (member + 2) % COUNT]
+/// For this time, each of these masters drops the incoming packets that match its rule for iptables.
+async fn drop_packets(masters: &Deployment, rules: Vec<(usize, String)>, time: Duration) -> Result<()> {
+    let change = async |action: &str| {
+        for (receiver, rule) in &rules {
+            masters.masters[*receiver]
+                .machine
+                .run(&format!("iptables {action} INPUT {rule} -j DROP"))
+                .await?;
+        }
+        anyhow::Ok(())
+    };
+    change("--append").await?;
+    wait::let_pass(time).await;
+    change("--delete").await
+}
+
+fn others(member: usize) -> [usize; MASTERS - 1] {
+    [(member + 1) % MASTERS, (member + 2) % MASTERS]
 }
 
 fn isolated(member: usize) -> [(usize, usize); 4] {

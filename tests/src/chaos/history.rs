@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use super::masters::COUNT;
+use super::fault::MASTERS;
 use crate::{client::Client, spec, wait};
 
 const WRITERS: usize = 8;
@@ -94,7 +94,7 @@ impl History {
                 }
             });
         }
-        for master in 0..COUNT {
+        for master in 0..MASTERS {
             let (log, client, stop) = (log.clone(), client.clone(), stop.clone());
             clients.spawn(async move {
                 tokio::select! {
@@ -302,7 +302,7 @@ async fn follow(
 async fn follow_terms(log: &Log, client: &Client) {
     let mut leaders = BTreeMap::<u64, String>::new();
     loop {
-        for master in 0..COUNT {
+        for master in 0..MASTERS {
             let Ok(status) = client.status(master).await else { continue };
             if status.leader.is_empty() {
                 continue;

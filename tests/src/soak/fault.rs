@@ -31,7 +31,7 @@ impl Faults {
     }
 
     /// Causes one fault, repairs it, and lets the cluster run for a while. Returns a description of the fault.
-    pub async fn strike(&mut self, cluster: &mut Deployment) -> Result<String> {
+    pub async fn strike(&mut self, cluster: &Deployment) -> Result<String> {
         let done = match self.random.random_range(0..12) {
             0..=2 => self.kill_leader(cluster).await?,
             3 => self.kill_master(cluster).await?,
@@ -50,55 +50,51 @@ impl Faults {
         wait::let_pass(time).await;
     }
 
-    async fn kill_leader(&mut self, cluster: &mut Deployment) -> Result<String> {
+    async fn kill_leader(&mut self, cluster: &Deployment) -> Result<String> {
         let leader = cluster.leader().await?;
-        cluster.masters[leader].process.kill()?;
+        cluster.masters[leader].kill().await?;
         self.pass(LONGEST_ABSENCE_MS).await;
-        cluster.masters[leader].process.start()?;
-        Ok(format!("leader: {}", cluster.masters[leader].process.name()))
+        cluster.masters[leader].start().await?;
+        Ok(format!("leader: {}", cluster.masters[leader].name()))
     }
 
-    async fn kill_master(&mut self, cluster: &mut Deployment) -> Result<String> {
+    async fn kill_master(&mut self, cluster: &Deployment) -> Result<String> {
         let index = self.random.random_range(0..cluster.masters.len());
-        let master = &mut cluster.masters[index].process;
-        master.kill()?;
+        let master = &cluster.masters[index];
+        master.kill().await?;
         self.pass(LONGEST_ABSENCE_MS).await;
-        master.start()?;
+        master.start().await?;
         Ok(format!("master: {}", master.name()))
     }
 
-    async fn kill_all_masters(&mut self, cluster: &mut Deployment) -> Result<String> {
-        for master in &mut cluster.masters {
-            master.process.kill()?;
+    async fn kill_all_masters(&mut self, cluster: &Deployment) -> Result<String> {
+        for master in &cluster.masters {
+            master.kill().await?;
         }
         self.pass(LONGEST_ABSENCE_MS).await;
-        for master in &mut cluster.masters {
-            master.process.start()?;
+        for master in &cluster.masters {
+            master.start().await?;
         }
         Ok("all masters".to_owned())
     }
 
-    async fn kill_agent(&mut self, cluster: &mut Deployment) -> Result<String> {
+    async fn kill_agent(&mut self, cluster: &Deployment) -> Result<String> {
         let index = self.random.random_range(0..cluster.agents.len());
-        cluster.agents[index].kill()?;
+        cluster.agents[index].kill().await?;
         self.pass(LONGEST_ABSENCE_MS).await;
-        cluster.agents[index].start()?;
+        cluster.agents[index].start().await?;
         Ok(format!("agent: {}", cluster.agents[index].name()))
     }
 
-    async fn kill_agent_and_leader(&mut self, cluster: &mut Deployment) -> Result<String> {
+    async fn kill_agent_and_leader(&mut self, cluster: &Deployment) -> Result<String> {
         let leader = cluster.leader().await?;
         let index = self.random.random_range(0..cluster.agents.len());
-        cluster.masters[leader].process.kill()?;
-        cluster.agents[index].kill()?;
+        cluster.masters[leader].kill().await?;
+        cluster.agents[index].kill().await?;
         self.pass(LONGEST_ABSENCE_MS).await;
-        cluster.agents[index].start()?;
-        cluster.masters[leader].process.start()?;
-        Ok(format!(
-            "agent and leader: {}, {}",
-            cluster.agents[index].name(),
-            cluster.masters[leader].process.name()
-        ))
+        cluster.agents[index].start().await?;
+        cluster.masters[leader].start().await?;
+        Ok(format!("agent and leader: {}, {}", cluster.agents[index].name(), cluster.masters[leader].name()))
     }
 
     async fn kill_container(&mut self, cluster: &Deployment, service: &str) -> Result<String> {
@@ -108,7 +104,7 @@ impl Faults {
         }
         let victim = &candidates[self.random.random_range(0..candidates.len())];
         self.expected.remove(victim.label(INSTANCE));
-        cluster.docker.kill(&victim.id).await?;
+        cluster.kill_container(victim).await?;
         Ok(format!("container: {}", victim.name))
     }
 
@@ -131,12 +127,9 @@ impl Faults {
     }
 
     /// Starts every program that does not run.
-    pub async fn restart_all(&mut self, cluster: &mut Deployment) -> Result<()> {
-        let masters = cluster.masters.iter_mut().map(|master| &mut master.process);
-        for process in masters.chain(&mut cluster.agents) {
-            if !process.is_running() {
-                process.start()?;
-            }
+    pub async fn restart_all(&mut self, cluster: &Deployment) -> Result<()> {
+        for unit in cluster.masters.iter().chain(&cluster.agents) {
+            unit.start().await?;
         }
         cluster.leader().await.map(drop)
     }

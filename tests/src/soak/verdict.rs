@@ -77,11 +77,10 @@ impl Report {
     }
 
     /// Counts warnings in the logs. A panic or an ERROR is a violation.
-    pub(super) async fn logs(&mut self, cluster: &mut Deployment) {
-        let masters = cluster.masters.iter_mut().map(|master| &mut master.process);
+    pub(super) async fn logs(&mut self, cluster: &Deployment) {
         let mut found = Vec::new();
-        for process in masters.chain(&mut cluster.agents) {
-            if let Err(error) = process.end().await {
+        for process in cluster.masters.iter().chain(&cluster.agents) {
+            if let Err(error) = process.stop().await {
                 found.push(format!("{} does not end on SIGTERM: {error:#}", process.name()));
             }
             let (errors, warnings): (Vec<_>, Vec<_>) =
@@ -116,7 +115,7 @@ impl fmt::Display for Report {
 }
 
 /// Waits until the cluster has recovered, then compares its state with the acknowledged writes.
-pub async fn heal(cluster: &mut Deployment, history: &[Write], report: &mut Report) -> Result<()> {
+pub async fn heal(cluster: &Deployment, history: &[Write], report: &mut Report) -> Result<()> {
     cluster.leader().await?;
     cluster.all_nodes_ready().await?;
     let busy = cluster.client.service(BUSY).await?;
@@ -186,7 +185,7 @@ async fn compare(cluster: &Deployment) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     let instances = cluster.client.instances("").await?;
     let known: BTreeSet<_> = instances.iter().map(|instance| instance.id.as_str()).collect();
-    for container in cluster.docker.of_cluster(&cluster.cluster_id).await? {
+    for container in cluster.all_containers().await? {
         if !known.contains(container.label("io.skein.instance")) {
             wrong.push(format!("{} belongs to nobody", container.name));
         }
@@ -220,7 +219,7 @@ pub async fn remove(cluster: &Deployment, report: &mut Report) -> Result<()> {
         cluster.client.delete(service).await?;
     }
     let emptied = wait::until("nothing is left", LIMIT, async || {
-        let left = cluster.docker.of_cluster(&cluster.cluster_id).await.map_err(|error| error.to_string())?;
+        let left = cluster.all_containers().await.map_err(|error| error.to_string())?;
         wait::expect(left.is_empty(), || {
             format!("{:?}", left.iter().map(|container| &container.name).collect::<Vec<_>>())
         })

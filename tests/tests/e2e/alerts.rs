@@ -15,10 +15,8 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
-    deployment::{Deployment, Flags},
-    http,
-    ports::Port,
-    tools, wait, warnings,
+    deployment::{Deployment, Options},
+    http, tools, wait, warnings,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -30,13 +28,12 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Long enough for a new leader to record and evaluate twice.
 const QUIET: Duration = Duration::from_secs(35);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
-    let hook = Hook::start().await?;
-    let flags = Flags { master: vec!["--node-down-after".to_owned(), "3s".to_owned()], ..Flags::default() };
-    let mut cluster = Deployment::start(3, 3, &flags).await?;
-    let alertmanager = Alertmanager::start(cluster.folder()).await?;
-    let file = cluster.folder().join("alerts.yaml");
+pub async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
+    let options = Options { master: "node-down-after = '3s'", ..Options::default() };
+    let cluster = Deployment::start(3, 3, &options).await?;
+    let hook = Hook::start(&cluster.machines.test_address()).await?;
+    let alertmanager = Alertmanager::start(cluster.directory(), &cluster.machines.test_address()).await?;
+    let file = cluster.directory().join("alerts.yaml");
     fs::write(&file, config(&hook.url, &alertmanager.url()))?;
     let file = file.display().to_string();
     cluster.skein(&["alert", "apply", "-f", &file]).await?;
@@ -48,7 +45,7 @@ async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
         cluster.agents.iter().position(|agent| agent.name() == name).context("that agent")
     };
     let n2 = number(&cluster, "n2")?;
-    cluster.agents[n2].kill()?;
+    cluster.agents[n2].kill().await?;
     hook.until("NodeDown", "n2", "firing").await?;
     alertmanager.until("n2", true).await?;
     // Silences n1 for a later step. Once this write is in the log, so is the webhook's answer. Without that, the next
@@ -57,9 +54,9 @@ async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
 
     // A new leader must neither forget the alert nor notify again.
     let leader = cluster.leader().await?;
-    cluster.masters[leader].process.kill()?;
+    cluster.masters[leader].kill().await?;
     cluster.leader().await?;
-    cluster.masters[leader].process.start()?;
+    cluster.masters[leader].start().await?;
     wait::throughout("told once", QUIET, async || {
         let told = hook.told("NodeDown", "n2", "firing") + hook.told("NodeDown", "n2", "resolved");
         wait::expect(told == 1, || format!("told {told} times: {:?}", hook.all()))
@@ -70,14 +67,14 @@ async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
 
     // The alert for n1 fires, but is silenced.
     let n1 = number(&cluster, "n1")?;
-    cluster.agents[n1].kill()?;
+    cluster.agents[n1].kill().await?;
     until_n1(&cluster, "is listed as silenced", |listed| listed.contains("firing, silenced")).await?;
-    cluster.agents[n1].start()?;
+    cluster.agents[n1].start().await?;
     ensure!(hook.told("NodeDown", "n1", "firing") == 0);
 
     // The alert for n2 is resolved while the webhook is down.
     hook.is_down.store(true, Ordering::Relaxed);
-    cluster.agents[n2].start()?;
+    cluster.agents[n2].start().await?;
     alertmanager.until("n2", false).await?;
     wait::until("the webhook is known to fail", LIMIT, async || {
         let rules = cluster.skein(&["alert", "rules"]).await.map_err(|error| error.to_string())?;
@@ -138,7 +135,7 @@ receivers:
 
 /// An invalid file is rejected with the place of the error, and changes nothing.
 async fn refused(cluster: &Deployment) -> Result<()> {
-    let file = cluster.folder().join("wrong.yaml");
+    let file = cluster.directory().join("wrong.yaml");
     fs::write(&file, "rules:\n  - alert: A\n    expr: up >\n")?;
     let error =
         cluster.skein(&["alert", "apply", "-f", &file.display().to_string()]).await.unwrap_err().to_string();
@@ -156,8 +153,8 @@ struct Hook {
 }
 
 impl Hook {
-    async fn start() -> Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+    async fn start(host: &str) -> Result<Self> {
+        let listener = TcpListener::bind((host, 0)).await?;
         let url = format!("http://{}/hook", listener.local_addr()?);
         let (taken, is_down) = (Arc::<Mutex<Vec<Value>>>::default(), Arc::<AtomicBool>::default());
         let (kept, down) = (taken.clone(), is_down.clone());
@@ -217,7 +214,7 @@ impl Hook {
 /// A real Alertmanager, with its data in the folder of the test.
 struct Alertmanager {
     child: Child,
-    port: Port,
+    address: String,
 }
 
 impl Drop for Alertmanager {
@@ -228,23 +225,23 @@ impl Drop for Alertmanager {
 }
 
 impl Alertmanager {
-    async fn start(folder: &Path) -> Result<Self> {
+    async fn start(folder: &Path, host: &str) -> Result<Self> {
         let file = folder.join("alertmanager.yml");
         fs::write(&file, "route: {receiver: nobody}\nreceivers:\n  - name: nobody\n")?;
         let log = fs::File::create(folder.join("alertmanager.log"))?;
-        let port = Port::reserve()?;
+        let address = format!("{host}:9093");
         let child = Command::new(tools::find("prometheus-alertmanager", "alertmanager")?)
             .arg(format!("--config.file={}", file.display()))
             .arg(format!("--storage.path={}", folder.join("alertmanager").display()))
-            .arg(format!("--web.listen-address={}", port.address()))
+            .arg(format!("--web.listen-address={address}"))
             .arg("--cluster.listen-address=")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()?;
-        let this = Self { child, port };
+        let this = Self { child, address };
         wait::until("Alertmanager answers", LIMIT, async || {
-            let answer = http::get(&this.port.address(), "/-/ready").await;
+            let answer = http::get(&this.address, "/-/ready").await;
             answer.map(drop).map_err(|error| format!("{error:#}"))
         })
         .await?;
@@ -252,13 +249,13 @@ impl Alertmanager {
     }
 
     fn url(&self) -> String {
-        format!("http://{}", self.port.address())
+        format!("http://{}", self.address)
     }
 
     /// Waits until it has, or no longer has, an active alert for a node that is down.
     async fn until(&self, node: &str, is_active: bool) -> Result<()> {
         wait::until(&format!("Alertmanager says of {node}: {is_active}"), LIMIT, async || {
-            let answer = http::get(&self.port.address(), "/api/v2/alerts?active=true").await;
+            let answer = http::get(&self.address, "/api/v2/alerts?active=true").await;
             let answer = answer.map_err(|error| format!("{error:#}"))?;
             let is_there =
                 answer.contains("\"NodeDown\"") && answer.contains(&format!("\"node\":\"{node}\""));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use skein_proto::v1::{self, ListDecisionsRequest, autoscale_service_client::AutoscaleServiceClient};
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     http,
     traffic::{Shape, Traffic},
     wait, warnings,
@@ -29,10 +29,10 @@ const CALM: Shape = Shape { kept: 3, per_second: 15, fresh_per_second: 2 };
 const BUSY: Shape = Shape { kept: 9, per_second: 140, fresh_per_second: 5 };
 
 async fn start() -> Result<(Deployment, Vec<String>)> {
-    let cluster = Deployment::start(3, 3, &Flags::default()).await?;
+    let cluster = Deployment::start(3, 3, &Options::default()).await?;
     let file = cluster.example("autoscale.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "autoscale"]).await?;
-    let ingresses = cluster.ingresses()?;
+    let ingresses = cluster.ingresses();
     let edges: Vec<String> = ingresses.iter().map(|address| format!("{address}:8088")).collect();
     for edge in &edges {
         wait::until("every node serves the published port", LIMIT, async || {
@@ -99,8 +99,7 @@ async fn end(cluster: Deployment) -> Result<()> {
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
+pub async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
     let (cluster, edges) = start().await?;
     let calm = Traffic::start(&edges, CALM);
     stands(&cluster, WEB, LIMIT, |desired, ready| desired == 1 && ready == 1).await?;
@@ -128,19 +127,18 @@ async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
     end(cluster).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_dies_while_it_grows_or_shrinks_leaves_it_to_the_next() -> Result<()> {
-    let (mut cluster, edges) = start().await?;
+pub async fn a_leader_that_dies_while_it_grows_or_shrinks_leaves_it_to_the_next() -> Result<()> {
+    let (cluster, edges) = start().await?;
     let calm = Traffic::start(&edges, CALM);
     let busy = Traffic::start(&edges, BUSY);
     stands(&cluster, WEB, LIMIT, |desired, _| desired > 1).await?;
-    kill_leader(&mut cluster).await?;
+    kill_leader(&cluster).await?;
     stands(&cluster, WEB, LIMIT, |desired, ready| desired >= 7 && ready >= 7).await?;
     let busy = busy.stop().await;
-    kill_leader(&mut cluster).await?;
+    kill_leader(&cluster).await?;
     let before = decisions(&cluster, WEB).await?;
     stands(&cluster, WEB, SHRINKS_WITHIN, |desired, _| desired < 7).await?;
-    kill_leader(&mut cluster).await?;
+    kill_leader(&cluster).await?;
     stands(&cluster, WEB, SHRINKS_WITHIN, |desired, ready| desired == 1 && ready == 1).await?;
     let calm = calm.stop().await;
     for counts in [&busy, &calm] {
@@ -155,16 +153,15 @@ async fn a_leader_that_dies_while_it_grows_or_shrinks_leaves_it_to_the_next() ->
     end(cluster).await
 }
 
-async fn kill_leader(cluster: &mut Deployment) -> Result<()> {
+async fn kill_leader(cluster: &Deployment) -> Result<()> {
     let leader = cluster.leader().await?;
-    cluster.masters[leader].process.kill()?;
+    cluster.masters[leader].kill().await?;
     cluster.leader().await?;
-    cluster.masters[leader].process.start()?;
+    cluster.masters[leader].start().await?;
     cluster.all_nodes_ready().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_nobody_asks_for_sleeps_and_wakes_for_a_request() -> Result<()> {
+pub async fn what_nobody_asks_for_sleeps_and_wakes_for_a_request() -> Result<()> {
     let (cluster, edges) = start().await?;
     let edge = edges[0].replace(":8088", ":8089");
     for round in 0..2 {

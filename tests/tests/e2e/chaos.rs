@@ -1,25 +1,16 @@
-//! Runs two cases of `make chaos`, so that each change is tested with them.
-//!
-//! Deliberately not here: the other cases and more seeds, which take minutes.
+//! Runs the cases of `make chaos` as tests.
 
-use std::{fs, os::unix::fs::MetadataExt as _, process::Command};
+use anyhow::{Result, ensure};
+use skein_tests::chaos::{self, Case};
 
-use anyhow::{Context as _, Result, ensure};
-use skein_tests::process::binary;
+/// The cases that `make test` runs with the first seed.
+pub const FAST: [Case; 3] = [Case::KillLeader, Case::IsolateLeader, Case::PowerOffAll];
+/// The seeds with which `make test-all` runs every case.
+pub const SEEDS: [u64; 2] = [1, 2];
 
-#[test]
-fn masters_lose_no_write_when_the_leader_dies_or_is_cut_off() -> Result<()> {
-    if fs::metadata("/proc/self")?.uid() != 0 {
-        println!("not root: the masters cannot have a network of their own");
-        return Ok(());
-    }
-    let mut chaos = Command::new(binary("harness")?);
-    let run = chaos
-        .args(["chaos", "kill-leader", "isolate-leader", "--seeds", "1"])
-        .output()
-        .context("start chaos")?;
-    let said = [run.stdout, run.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    println!("{said}");
-    ensure!(run.status.success(), "{}", said.trim_end());
+pub async fn masters_lose_no_write(case: Case, seed: u64) -> Result<()> {
+    let report = chaos::run(case, seed, 1).await?;
+    println!("{report:?}");
+    ensure!(report.violations.is_empty(), "{:#?}", report.violations);
     Ok(())
 }

@@ -4,10 +4,7 @@
 //! both times.
 //! Deliberately not here: how the masters find their common time (`master/consensus/src/clock.rs`).
 
-use std::{
-    fs,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -17,8 +14,8 @@ use skein_proto::{
     v1::{Service, ServiceSpec, UpdateServiceRequest},
 };
 use skein_tests::{
-    deployment::{Deployment, Flags},
-    process,
+    deployment::{Deployment, Options},
+    machines::SHARED,
     spec::service,
     wait,
     wall_clock::WallClock,
@@ -33,7 +30,7 @@ const JUMP: Duration = Duration::from_secs(2);
 const LABEL: &str = "value";
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
-    Deployment::start(masters, agents, &Flags { secured: true, ..Flags::default() }).await
+    Deployment::start(masters, agents, &Options { secured: true, ..Options::default() }).await
 }
 
 /// Whether a time, as masters print it, is this many days from now.
@@ -50,37 +47,36 @@ fn changed_at(service: &Service) -> Result<String> {
     Ok(timestamp_from_wire("updated_at", at)?.to_string())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_was_off_for_two_years_returns_by_itself() -> Result<()> {
-    let mut cluster = start(3, 2).await?;
-    let folder = cluster.folder().to_owned();
+pub async fn a_cluster_that_was_off_for_two_years_returns_by_itself() -> Result<()> {
+    let cluster = start(3, 2).await?;
     cluster.log_in("anna", &["--role", "operator"]).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     cluster.ready("web", 2, LIMIT).await?;
     let before = cluster.containers().await?;
 
-    for agent in &mut cluster.agents {
-        agent.kill()?;
+    for agent in &cluster.agents {
+        agent.kill().await?;
     }
-    for master in &mut cluster.masters {
-        master.process.kill()?;
+    for master in &cluster.masters {
+        master.kill().await?;
     }
-    let (clock, wrong) = (WallClock::new(&folder, "right")?, WallClock::new(&folder, "wrong")?);
+    let (clock, wrong) =
+        (WallClock::new(&cluster.machines, "right")?, WallClock::new(&cluster.machines, "wrong")?);
     clock.set(TWO_YEARS)?;
     wrong.set(TWO_YEARS + 1)?;
-    for (index, master) in cluster.masters.iter_mut().enumerate() {
+    for (index, master) in cluster.masters.iter().enumerate() {
         if index == 0 {
-            wrong.give_to(&mut master.process);
+            wrong.give_to(master)?;
         } else {
-            clock.give_to(&mut master.process);
+            clock.give_to(master)?;
             // So the master with the wrong clock is the first to stand for election.
-            master.process.set_variable("SKEIN_MASTER_ELECTION_TIMEOUT", "2s");
+            master.set("election-timeout", "2s")?;
         }
-        master.process.start()?;
+        master.start().await?;
     }
-    for agent in &mut cluster.agents {
-        clock.give_to(agent);
-        agent.start()?;
+    for agent in &cluster.agents {
+        clock.give_to(agent)?;
+        agent.start().await?;
     }
 
     println!("m{} leads", cluster.leader().await? + 1);
@@ -93,11 +89,9 @@ async fn a_cluster_that_was_off_for_two_years_returns_by_itself() -> Result<()> 
         })
         .await?;
     }
-    let contexts = folder.join("anna.toml");
-    let login = [("SKEIN_CONTEXTS", contexts.to_str().context("a path in UTF-8")?)];
-    let anna = [clock.environment().as_slice(), &login].concat();
-    let scaled = process::run("skein", &["service", "scale", "web=3"], &anna, &folder).await?;
-    ensure!(scaled.status.success(), "{}", String::from_utf8_lossy(&scaled.stderr));
+    let scale =
+        format!("SKEIN_CONTEXTS={SHARED}/anna.toml {} skein service scale web=3", clock.environment());
+    cluster.agents[0].machine.run(&scale).await?;
     cluster.ready("web", 3, LIMIT).await?;
     cluster.check_untouched(&before).await?;
     let changed = changed_at(&cluster.client.service("web").await?)?;
@@ -122,16 +116,14 @@ async fn write(cluster: &Deployment, master: usize, value: &str, request_id: &st
     answer.into_inner().service.context("a service")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()> {
-    let mut cluster = start(3, 0).await?;
-    let folder = cluster.folder().to_owned();
+pub async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()> {
+    let cluster = start(3, 0).await?;
     let mut clocks = Vec::new();
-    for master in &mut cluster.masters {
-        let clock = WallClock::new(&folder, master.process.name())?;
-        clock.give_to(&mut master.process);
-        master.process.end().await?;
-        master.process.start()?;
+    for master in &cluster.masters {
+        let clock = WallClock::new(&cluster.machines, master.name())?;
+        clock.give_to(master)?;
+        master.stop().await?;
+        master.start().await?;
         clocks.push(clock);
     }
     cluster.client.apply(service("web").replicas(0)).await?;
@@ -149,7 +141,7 @@ async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()> {
     })
     .await?;
     clocks[leader].set(0)?;
-    let audit = fs::read_to_string(folder.join(cluster.masters[leader].process.name()).join("audit.jsonl"))?;
+    let audit = cluster.masters[leader].machine.read("/var/lib/skein/master/audit.jsonl")?;
     let lines = audit.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let wrong = lines.filter(|line| line["time"].as_str().is_some_and(|time| is_in_days(time, TWO_YEARS)));
     ensure!(wrong.count() > 0, "the clock of the leader was not wrong: {audit}");
@@ -165,18 +157,17 @@ async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()> {
     cluster.finish(&[warnings::STOPPED_MASTERS, warnings::WRONG_CLOCKS]).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_clock_is_named_and_only_has_to_be_corrected() -> Result<()> {
+pub async fn a_wrong_clock_is_named_and_only_has_to_be_corrected() -> Result<()> {
     /// The battery of the machine's clock is empty, and the right time comes over the network later.
     const LONG_AGO: i32 = -9000;
-    let mut cluster = start(1, 0).await?;
+    let cluster = start(1, 0).await?;
     cluster.log_in("anna", &["--role", "viewer"]).await?;
-    let clock = WallClock::new(cluster.folder(), "m1")?;
+    let clock = WallClock::new(&cluster.machines, "m1")?;
     clock.set(LONG_AGO)?;
-    let master = &mut cluster.masters[0].process;
-    clock.give_to(master);
-    master.end().await?;
-    master.start()?;
+    let master = &cluster.masters[0];
+    clock.give_to(master)?;
+    master.stop().await?;
+    master.start().await?;
     cluster.leader().await?;
 
     let refused = cluster.skein_as("anna", &["node", "ls", "--timeout", "1s"]).await.err();

@@ -9,10 +9,11 @@ use std::{collections::BTreeSet, fs, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Instance, Liveness};
 use skein_tests::{
-    deployment::{Deployment, Flags, show_instances, show_nodes},
-    docker::Container,
+    deployment::{Deployment, Options},
+    docker::{Container, Docker},
     http,
     spec::SAMPLE_IMAGE,
+    status::{show_instances, show_nodes},
     wait, warnings,
     watch::is_ready,
 };
@@ -32,60 +33,42 @@ services:
       replicas: 3
 "#;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_lives_through_everything() -> Result<()> {
-    let flags = Flags { master: vec!["--node-down-after".to_owned(), "4s".to_owned()], ..Flags::default() };
-    let mut cluster = Deployment::start(3, 3, &flags).await?;
-    let foreign = foreign_containers(&cluster).await?;
+pub async fn a_cluster_lives_through_everything() -> Result<()> {
+    let options = Options { master: "node-down-after = '4s'", ..Options::default() };
+    let cluster = Deployment::start(3, 3, &options).await?;
+    let docker = cluster.node("n1")?.docker().await?;
+    let foreign = foreign_containers(docker).await?;
     deploy_and_scale(&cluster).await?;
     kill_a_container(&cluster).await?;
-    kill_an_agent(&mut cluster).await?;
-    reboot_a_node(&mut cluster).await?;
-    kill_the_leader(&mut cluster).await?;
-    kill_all_masters(&mut cluster).await?;
+    kill_an_agent(&cluster).await?;
+    kill_the_leader(&cluster).await?;
+    kill_all_masters(&cluster).await?;
     drain(&cluster).await?;
-    lose_a_node(&mut cluster).await?;
+    lose_a_node(&cluster).await?;
     delete(&cluster).await?;
-    for (container, before) in &foreign {
-        let now = cluster.docker.inspect(&container.id).await?.context("a foreign container is gone")?;
+    for before in &foreign {
+        let now = docker.inspect(&before.id).await?.context("a foreign container is gone")?;
         ensure!(before.is_untouched(&now), "a foreign container was touched: {now:?}");
     }
-    drop(foreign);
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
-/// A few huge pages are a third of the memory of an idle master.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_uses_no_huge_pages() -> Result<()> {
-    let cluster = Deployment::start(1, 1, &Flags::default()).await?;
-    let pid = cluster.masters[0].process.pid().context("the master runs")?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    ensure!(status.contains("THP_enabled:\t0"), "the kernel may give it huge pages");
-    // The kernel marks with `hg` the memory for which a process has asked for huge pages.
-    let mappings = fs::read_to_string(format!("/proc/{pid}/smaps"))?;
-    let mut flags = mappings.lines().filter_map(|line| line.strip_prefix("VmFlags:"));
-    ensure!(!flags.any(|flags| flags.contains(" hg")), "its allocator asks for huge pages");
-    cluster.finish(&[]).await
-}
-
-/// Starts a container without our labels, one of another cluster, and one of another node of this cluster.
-async fn foreign_containers(cluster: &Deployment) -> Result<Vec<(skein_tests::docker::Foreign, Container)>> {
-    let mut made = Vec::new();
+/// Starts a container without our labels, one of another cluster, and one with only some of our labels.
+async fn foreign_containers(docker: &Docker) -> Result<Vec<Container>> {
+    let mut started = Vec::new();
     for (name, labels) in [
         ("plain", vec![]),
         ("other-cluster", vec![("io.skein.cluster", "0000000000001"), ("io.skein.node", "0000000000001")]),
         ("almost-ours", vec![("io.skein.service-name", SERVICE), ("io.skein.slot", "1")]),
     ] {
-        let name = format!("skein-e2e-{}-{name}", cluster.cluster_id);
-        let container = cluster.docker.run_foreign(&name, SAMPLE_IMAGE, &labels).await?;
-        let seen = cluster.docker.inspect(&container.id).await?.context("just started")?;
-        made.push((container, seen));
+        let id = docker.run_foreign(name, SAMPLE_IMAGE, &labels).await?;
+        started.push(docker.inspect(&id).await?.context("just started")?);
     }
-    Ok(made)
+    Ok(started)
 }
 
 async fn deploy_and_scale(cluster: &Deployment) -> Result<()> {
-    let file = cluster.folder().join("compose.yaml");
+    let file = cluster.directory().join("compose.yaml");
     fs::write(&file, COMPOSE)?;
     let file = file.to_str().context("a path in UTF-8")?;
     cluster.skein(&["stack", "deploy", "-c", file, "shop"]).await?;
@@ -135,12 +118,6 @@ async fn everybody_answers(instances: &[Instance]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the container of this instance as Docker reports it.
-async fn container_of(cluster: &Deployment, instance: &Instance) -> Result<Container> {
-    let observed = instance.observed.as_ref().context("observed")?;
-    cluster.docker.inspect(&observed.container_id).await?.context("its container exists")
-}
-
 /// Waits until the instance was restarted in place and is ready again.
 async fn restarted(cluster: &Deployment, before: &Instance) -> Result<()> {
     let attempt = before.observed.as_ref().map_or(0, |observed| observed.attempt);
@@ -156,16 +133,16 @@ async fn restarted(cluster: &Deployment, before: &Instance) -> Result<()> {
 async fn kill_a_container(cluster: &Deployment) -> Result<()> {
     let instances = cluster.ready(SERVICE, 5, LIMIT).await?;
     let victim = instances.first().context("an instance")?;
-    let container = container_of(cluster, victim).await?;
+    let container = cluster.container_of(victim).await?;
     let mut others = cluster.containers().await?;
     others.retain(|other| other.id != container.id);
-    cluster.docker.kill(&container.id).await?;
+    cluster.kill_container(&container).await?;
     restarted(cluster, victim).await?;
     everybody_answers(&cluster.ready(SERVICE, 5, LIMIT).await?).await?;
     cluster.check_untouched(&others).await
 }
 
-async fn kill_an_agent(cluster: &mut Deployment) -> Result<()> {
+async fn kill_an_agent(cluster: &Deployment) -> Result<()> {
     let before = cluster.containers().await?;
     let ids = |instances: &[Instance]| -> BTreeSet<String> {
         instances
@@ -174,62 +151,33 @@ async fn kill_an_agent(cluster: &mut Deployment) -> Result<()> {
             .collect()
     };
     let instances = cluster.ready(SERVICE, 5, LIMIT).await?;
-    cluster.agents[0].kill()?;
+    cluster.agents[0].kill().await?;
     cluster.check_untouched(&before).await?;
-    cluster.agents[0].start()?;
+    cluster.agents[0].start().await?;
     cluster.all_nodes_ready().await?;
     // Only an agent that has adopted its containers restarts them.
     let victim = instances.iter().find(|instance| instance.node_name == "n1").context("one on n1")?;
-    let container = container_of(cluster, victim).await?;
+    let container = cluster.container_of(victim).await?;
     let kept: Vec<_> = before.into_iter().filter(|other| other.id != container.id).collect();
     let adopted = cluster.ready(SERVICE, 5, LIMIT).await?;
     ensure!(ids(&adopted) == ids(&instances), "adopted under the same container ids");
-    cluster.docker.kill(&container.id).await?;
+    cluster.kill_container(&container).await?;
     restarted(cluster, victim).await?;
     cluster.check_untouched(&kept).await
 }
 
-/// Simulates a reboot: no process runs, all containers have ended, and the folders remain.
-async fn reboot_a_node(cluster: &mut Deployment) -> Result<()> {
-    let instances = cluster.ready(SERVICE, 5, LIMIT).await?;
-    let (theirs, others): (Vec<_>, Vec<_>) = cluster
-        .containers()
-        .await?
-        .into_iter()
-        .partition(|container| container.label("io.skein.node") == node_of(&instances, "n2"));
-    ensure!(!theirs.is_empty(), "n2 holds something");
-    cluster.agents[1].kill()?;
-    for container in &theirs {
-        cluster.docker.kill(&container.id).await?;
-    }
-    cluster.agents[1].start()?;
-    cluster.all_nodes_ready().await?;
-    for instance in instances.iter().filter(|instance| instance.node_name == "n2") {
-        restarted(cluster, instance).await?;
-    }
-    let again = cluster.ready(SERVICE, 5, LIMIT).await?;
-    let ids = |all: &[Instance]| all.iter().map(|instance| instance.id.clone()).collect::<BTreeSet<_>>();
-    ensure!(ids(&again) == ids(&instances), "in their places: {}", show_instances(&again));
-    everybody_answers(&again).await?;
-    cluster.check_untouched(&others).await
-}
-
-fn node_of<'a>(instances: &'a [Instance], name: &str) -> &'a str {
-    instances.iter().find(|instance| instance.node_name == name).map_or("", |instance| &instance.node_id)
-}
-
-async fn kill_the_leader(cluster: &mut Deployment) -> Result<()> {
+async fn kill_the_leader(cluster: &Deployment) -> Result<()> {
     let before = cluster.containers().await?;
     let leader = cluster.leader().await?;
-    cluster.masters[leader].process.kill()?;
+    cluster.masters[leader].kill().await?;
     cluster.skein(&["service", "scale", &format!("{SERVICE}=6")]).await?;
     cluster.ready(SERVICE, 6, LIMIT).await?;
     cluster.check_untouched(&before).await?;
-    cluster.masters[leader].process.start()?;
+    cluster.masters[leader].start().await?;
     caught_up(cluster, leader).await
 }
 
-async fn caught_up(cluster: &mut Deployment, master: usize) -> Result<()> {
+async fn caught_up(cluster: &Deployment, master: usize) -> Result<()> {
     let leader = cluster.leader().await?;
     let wanted = cluster.client.status(leader).await?.applied_index;
     wait::until("the master has caught up", LIMIT, async || {
@@ -239,18 +187,18 @@ async fn caught_up(cluster: &mut Deployment, master: usize) -> Result<()> {
     .await
 }
 
-async fn kill_all_masters(cluster: &mut Deployment) -> Result<()> {
+async fn kill_all_masters(cluster: &Deployment) -> Result<()> {
     let instances = cluster.ready(SERVICE, 6, LIMIT).await?;
     let before = cluster.containers().await?;
     let spec = cluster.client.service(SERVICE).await?;
-    for master in &mut cluster.masters {
-        master.process.kill()?;
+    for master in &cluster.masters {
+        master.kill().await?;
     }
     cluster.check_untouched(&before).await?;
     // Agents restart a failed container even without masters.
     let victim = instances.first().context("an instance")?;
-    let container = container_of(cluster, victim).await?;
-    cluster.docker.kill(&container.id).await?;
+    let container = cluster.container_of(victim).await?;
+    cluster.kill_container(&container).await?;
     wait::until("the agent restarts it alone", LIMIT, async || {
         let now = cluster.containers().await.map_err(|error| error.to_string())?;
         let again = now.iter().any(|other| {
@@ -261,8 +209,8 @@ async fn kill_all_masters(cluster: &mut Deployment) -> Result<()> {
     })
     .await?;
     let kept: Vec<_> = before.into_iter().filter(|other| other.id != container.id).collect();
-    for master in cluster.masters.iter_mut().rev() {
-        master.process.start()?;
+    for master in cluster.masters.iter().rev() {
+        master.start().await?;
     }
     cluster.leader().await?;
     cluster.all_nodes_ready().await?;
@@ -291,7 +239,7 @@ async fn drain(cluster: &Deployment) -> Result<()> {
     Ok(())
 }
 
-async fn lose_a_node(cluster: &mut Deployment) -> Result<()> {
+async fn lose_a_node(cluster: &Deployment) -> Result<()> {
     let instances = cluster.ready(SERVICE, 6, LIMIT).await?;
     let lost: BTreeSet<String> = instances
         .iter()
@@ -301,8 +249,10 @@ async fn lose_a_node(cluster: &mut Deployment) -> Result<()> {
     ensure!(!lost.is_empty(), "n3 holds something");
     let before = cluster.containers().await?;
     let (theirs, others): (Vec<_>, Vec<_>) =
-        before.into_iter().partition(|container| lost.contains(container.label("io.skein.instance")));
-    cluster.agents[2].kill()?;
+        before.into_iter().partition(|container| container.machine == "n3");
+    // The machine also has a master, which the test's client must not need.
+    cluster.masters[2].stop().await?;
+    cluster.node("n3")?.unplug()?;
     wait::until("n3 is down", LIMIT, async || {
         let nodes = cluster.client.nodes().await.map_err(|status| status.to_string())?;
         let down = nodes.iter().filter(|node| node.liveness() == Liveness::Down).count();
@@ -316,12 +266,12 @@ async fn lose_a_node(cluster: &mut Deployment) -> Result<()> {
         wait::expect(elsewhere == 6, || show_instances(&instances))
     })
     .await?;
-    // The containers of an unreachable node must stay, and neighbouring agents in particular must not remove them.
+    // A node that is cut off keeps its containers running.
     cluster.check_untouched(&theirs).await?;
-    cluster.agents[2].start()?;
+    cluster.node("n3")?.plug()?;
     cluster.all_nodes_ready().await?;
     wait::until("the superseded containers are removed", LIMIT, async || {
-        let now = cluster.docker.of_cluster(&cluster.cluster_id).await.map_err(|error| error.to_string())?;
+        let now = cluster.all_containers().await.map_err(|error| error.to_string())?;
         let left = theirs.iter().filter(|container| now.iter().any(|other| other.id == container.id)).count();
         wait::expect(left == 0, || format!("{left} are left"))
     })

@@ -8,7 +8,7 @@ use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     wait, warnings,
 };
 
@@ -17,9 +17,9 @@ const LIMIT: Duration = Duration::from_secs(40);
 /// Writes the example with this content of its file.
 fn compose(cluster: &Deployment, content: &str) -> Result<String> {
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/configs");
-    let file = cluster.folder().join("compose.yaml");
+    let file = cluster.directory().join("compose.yaml");
     fs::copy(example.join("compose.yaml"), &file)?;
-    fs::write(cluster.folder().join("app.conf"), content)?;
+    fs::write(cluster.directory().join("app.conf"), content)?;
     Ok(file.to_str().context("a path in UTF-8")?.to_owned())
 }
 
@@ -36,25 +36,16 @@ async fn reads(cluster: &Deployment, content: &str) -> Result<()> {
 }
 
 /// Returns the files of configs on all nodes.
-fn kept(cluster: &Deployment) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut open = vec![cluster.folder().to_owned()];
-    while let Some(folder) = open.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            let path = entry.path();
-            if path.is_dir() {
-                open.push(path);
-            } else if path.components().any(|part| part.as_os_str() == "configs") {
-                found.push(path.display().to_string());
-            }
-        }
+async fn kept(cluster: &Deployment) -> Result<String> {
+    let mut found = String::new();
+    for agent in &cluster.agents {
+        found += &agent.machine.run("find /var/lib/skein/agent -path '*/configs/*' -type f").await?;
     }
-    found
+    Ok(found)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edited_config_is_a_rollout_and_restarts_need_no_master() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn an_edited_config_is_a_rollout_and_restarts_need_no_master() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let file = compose(&cluster, "colour = blue\n")?;
     let plan = cluster.skein(&["stack", "deploy", "-c", &file, "--dry-run", "app"]).await?;
     ensure!(plan.contains("config app_app-") && plan.contains("app_web would be created"), "{plan}");
@@ -88,29 +79,30 @@ async fn an_edited_config_is_a_rollout_and_restarts_need_no_master() -> Result<(
     ensure!(uid == "7\n", "{uid}");
 
     // Without masters, a killed container restarts with its files.
-    for master in &mut cluster.masters {
-        master.process.kill()?;
+    for master in &cluster.masters {
+        master.kill().await?;
     }
     let before = cluster.containers().await?;
     let victim = before.first().context("a container")?;
-    cluster.docker.kill(&victim.id).await?;
+    cluster.kill_container(victim).await?;
     wait::until("another container runs in its place", LIMIT, async || {
         let now = cluster.containers().await.map_err(|error| format!("{error:#}"))?;
         let is_new = now.len() == 2 && now.iter().all(|container| container.id != victim.id);
         wait::expect(is_new, || format!("{now:?}"))
     })
     .await?;
-    for master in &mut cluster.masters {
-        master.process.start()?;
+    for master in &cluster.masters {
+        master.start().await?;
     }
     cluster.leader().await?;
     reads(&cluster, "colour = blue\n").await?;
 
+    ensure!(!kept(&cluster).await?.is_empty(), "the nodes have no files");
     cluster.skein(&["stack", "rm", "app"]).await?;
     let left = cluster.skein(&["config", "ls", "-o", "name"]).await?;
     ensure!(left.is_empty(), "{left}");
     wait::until("no file is left", LIMIT, async || {
-        let left = kept(&cluster);
+        let left = kept(&cluster).await.map_err(|error| format!("{error:#}"))?;
         wait::expect(left.is_empty(), || format!("{left:?}"))
     })
     .await?;

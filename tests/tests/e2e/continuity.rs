@@ -9,19 +9,18 @@ use anyhow::{Result, ensure};
 use skein_tests::{
     continuity::{self, Step},
     death,
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     traffic::Shape,
     warnings,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_request_is_lost() -> Result<()> {
-    let mut cluster = Deployment::start(3, 3, &Flags::default()).await?;
+pub async fn no_request_is_lost() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &Options::default()).await?;
     let steps = Step::every(Duration::from_secs(5));
     let shape = Shape { kept: 12, per_second: 500, fresh_per_second: 50 };
-    let (taken, all) = continuity::run(&mut cluster, &steps, shape).await?;
+    let (taken, all) = continuity::run(&cluster, &steps, shape).await?;
     for step in &taken {
         println!("{step:?}");
     }
@@ -34,9 +33,8 @@ async fn no_request_is_lost() -> Result<()> {
 
 /// Only requests that must not be retried may fail when an instance is killed. The times are measured by `make bench
 /// ARGS=continuity`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_killed_takes_no_request_along() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Flags { metrics: true, ..Flags::default() }).await?;
+pub async fn who_is_killed_takes_no_request_along() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &Options { metrics: true, ..Options::default() }).await?;
     let shape = Shape { kept: 12, per_second: 500, fresh_per_second: 50 };
     let (deaths, all) = death::measure(&cluster, 3, shape).await?;
     for death in &deaths {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use skein_agent_core::proxy_protocol;
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     http, wait,
 };
 use tokio::{
@@ -27,7 +27,7 @@ const FILE: &str = "services:
   behind:
     image: skein-sample:v1
     ports: [\"8098:8080\"]
-    x-skein: { balance: { mode: http, access_log: true, proxy_from: [127.0.0.0/8] } }
+    x-skein: { balance: { mode: http, access_log: true, proxy_from: [10.0.0.254/32] } }
 ";
 
 /// Sends one request as a front load balancer does.
@@ -40,21 +40,20 @@ async fn introduced(at: &str) -> Result<String> {
     Ok(answer)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_of_the_node_and_a_front_balancer() -> Result<()> {
-    let cluster = Deployment::start(1, 1, &Flags::default()).await?;
-    let file = cluster.folder().join("edge.yaml");
+pub async fn a_port_of_the_node_and_a_front_balancer() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &Options::default()).await?;
+    let file = cluster.directory().join("edge.yaml");
     std::fs::write(&file, FILE)?;
     cluster.skein(&["stack", "deploy", "-c", &file.display().to_string(), "edge"]).await?;
     for service in ["edge_bound", "edge_behind"] {
         cluster.ready(service, 1, LIMIT).await?;
     }
-    let bound = format!("127.0.0.1:{HOST}");
+    let bound = format!("{}:{HOST}", cluster.ingresses()[0]);
     wait::until("the node's port answers", LIMIT, async || {
         http::get(&bound, "/").await.map_err(|error| format!("{error:#}"))
     })
     .await?;
-    let behind = format!("{}:{INGRESS}", cluster.ingresses()?[0]);
+    let behind = format!("{}:{INGRESS}", cluster.ingresses()[0]);
     let answer = wait::until("the published port answers", LIMIT, async || {
         introduced(&behind).await.map_err(|error| format!("{error:#}"))
     })

@@ -8,8 +8,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Desired, Instance, JobPhase, RolloutPhase};
 use skein_tests::{
-    deployment::{Deployment, Flags, show_instances},
-    http, wait, warnings,
+    deployment::{Deployment, Options},
+    http,
+    status::show_instances,
+    wait, warnings,
     watch::{Watcher, is_ready},
 };
 use tokio::{net::UdpSocket, time::timeout};
@@ -32,15 +34,14 @@ async fn completed(cluster: &Deployment, job: &str) -> Result<()> {
     .await
 }
 
-/// Returns the address of an instance's container on this machine.
+/// Returns the address of an instance's container.
 fn address(instance: &Instance) -> Result<String> {
     let endpoint = instance.endpoints.first().context("an endpoint")?;
-    Ok(format!("127.0.0.1:{}", endpoint.port))
+    Ok(format!("{}:{}", endpoint.address, endpoint.port))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Flags::default()).await?;
+pub async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &Options::default()).await?;
     let file = cluster.example("job.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "job"]).await?;
     wait::until("who needs the job waits for its end", LIMIT, async || {
@@ -72,9 +73,8 @@ async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
     end(cluster, "job").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_schedule_is_listed_run_by_hand_and_suspended() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn a_schedule_is_listed_run_by_hand_and_suspended() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let file = cluster.example("cron.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "cron"]).await?;
     let listed = cluster.skein(&["job", "ls"]).await?;
@@ -102,9 +102,8 @@ async fn a_schedule_is_listed_run_by_hand_and_suspended() -> Result<()> {
     end(cluster, "cron").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probes_decide_who_is_ready_and_who_is_restarted() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn probes_decide_who_is_ready_and_who_is_restarted() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let file = cluster.example("probes.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "probes"]).await?;
     let ready = cluster.ready("probes_web", 2, LIMIT).await?;
@@ -127,9 +126,8 @@ async fn probes_decide_who_is_ready_and_who_is_restarted() -> Result<()> {
     end(cluster, "probes").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollout_goes_by_its_canary_and_back_on_demand() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Flags::default()).await?;
+pub async fn a_rollout_goes_by_its_canary_and_back_on_demand() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &Options::default()).await?;
     let deploy = async |tag: &str| {
         let file = cluster.example("rollout.yaml", tag)?;
         cluster.skein(&["stack", "deploy", "-c", &file, "rollout"]).await
@@ -161,10 +159,9 @@ async fn a_rollout_goes_by_its_canary_and_back_on_demand() -> Result<()> {
     end(cluster, "rollout").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn instances_go_where_they_are_wanted() -> Result<()> {
-    let agent = ["--resource", "gpu=1", "--device", "gpu:0=/dev/zero"].map(ToOwned::to_owned).to_vec();
-    let cluster = Deployment::start(3, 3, &Flags { agent, ..Flags::default() }).await?;
+pub async fn instances_go_where_they_are_wanted() -> Result<()> {
+    let agent = "resources = ['gpu=1']\ndevices = ['gpu:0=/dev/zero']";
+    let cluster = Deployment::start(3, 3, &Options { agent, ..Options::default() }).await?;
     for (node, zone) in [("n1", "zone=a"), ("n2", "zone=b"), ("n3", "zone=b")] {
         cluster.skein(&["node", "label", node, zone, "disk=ssd"]).await?;
     }
@@ -196,9 +193,8 @@ async fn placed(cluster: &Deployment, service: &str, nodes: &[&str], reason: &st
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_must_be_so_is_so() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Flags::default()).await?;
+pub async fn what_must_be_so_is_so() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &Options::default()).await?;
     for (node, labels) in
         [("n1", &["zone=a"][..]), ("n2", &["zone=b"]), ("n3", &["zone=b", "io.skein.exclusive=database"])]
     {
@@ -215,10 +211,9 @@ async fn what_must_be_so_is_so() -> Result<()> {
     end(cluster, "rules").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<()> {
-    let agent = ["--resource", "licence=1"].map(ToOwned::to_owned).to_vec();
-    let cluster = Deployment::start(3, 3, &Flags { agent, ..Flags::default() }).await?;
+pub async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<()> {
+    let agent = "resources = ['licence=1']";
+    let cluster = Deployment::start(3, 3, &Options { agent, ..Options::default() }).await?;
     let file = cluster.example("disruption.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "disruption"]).await?;
     cluster.ready("disruption_batch", 3, LIMIT).await?;
@@ -261,15 +256,14 @@ async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<()> {
     end(cluster, "disruption").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_are_shared_as_it_says() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn requests_are_shared_as_it_says() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let file = cluster.example("balance.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "balance"]).await?;
     for (service, count) in [("balance_shop", 3), ("balance_carts", 2), ("balance_store", 2)] {
         cluster.ready(service, count, LIMIT).await?;
     }
-    for node in cluster.ingresses()? {
+    for node in cluster.ingresses() {
         for (port, instances) in [(8081, 3), (8083, 2)] {
             let edge = format!("{node}:{port}");
             wait::until(&format!("{edge} leads to all"), LIMIT, async || {
@@ -283,7 +277,7 @@ async fn requests_are_shared_as_it_says() -> Result<()> {
         }
     }
     // Each user must reach the same instance through every node, and the users must not all share one instance.
-    let edges: Vec<String> = cluster.ingresses()?.iter().map(|node| format!("{node}:8082")).collect();
+    let edges: Vec<String> = cluster.ingresses().iter().map(|node| format!("{node}:8082")).collect();
     wait::until("each user has one instance", LIMIT, async || {
         let mut all = BTreeSet::new();
         for user in 0..16 {
@@ -311,12 +305,9 @@ async fn who_for(edge: &str, head: &str) -> Result<String, String> {
     Ok(who["hostname"].to_string())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_near_answers_first() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let log = folder.path().join("access.log");
-    let agent = vec!["--access-log".to_owned(), log.display().to_string()];
-    let cluster = Deployment::start(3, 3, &Flags { agent, ..Flags::default() }).await?;
+pub async fn who_is_near_answers_first() -> Result<()> {
+    let agent = "access-log = '/var/log/skein/access.log'";
+    let cluster = Deployment::start(3, 3, &Options { agent, ..Options::default() }).await?;
     for (node, zone) in [("n1", "zone=a"), ("n2", "zone=b"), ("n3", "zone=b")] {
         cluster.skein(&["node", "label", node, zone]).await?;
     }
@@ -325,7 +316,7 @@ async fn who_is_near_answers_first() -> Result<()> {
     for service in ["near_web", "near_api"] {
         cluster.ready(service, 3, LIMIT).await?;
     }
-    let nodes = cluster.ingresses()?;
+    let nodes = cluster.ingresses();
     // On each node, or in each zone, always the same instances answer.
     for (port, sizes) in [(8086, [1, 1, 1]), (8087, [1, 2, 2])] {
         for (node, size) in nodes.iter().zip(sizes) {
@@ -341,7 +332,8 @@ async fn who_is_near_answers_first() -> Result<()> {
         }
     }
     wait::until("requests are written down", LIMIT, async || {
-        let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+        let logs = cluster.agents.iter().map(|agent| agent.machine.read("/var/log/skein/access.log"));
+        let text = logs.collect::<Result<String>>().map_err(|error| format!("{error:#}"))?;
         let lines = text.lines().map(serde_json::from_str::<serde_json::Value>);
         let lines: Vec<_> = lines.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let of_web = lines.iter().filter(|line| line["service"] == "near_web" && line["status"] == 200);
@@ -351,15 +343,14 @@ async fn who_is_near_answers_first() -> Result<()> {
     end(cluster, "near").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_canary_gets_its_share_until_it_is_promoted() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn a_canary_gets_its_share_until_it_is_promoted() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let file = cluster.example("canary.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "canary"]).await?;
     cluster.ready("canary_web", 4, LIMIT).await?;
     let file = cluster.example("canary.yaml", "v2")?;
     cluster.skein(&["stack", "deploy", "--detach", "-c", &file, "canary"]).await?;
-    let edge = format!("{}:8084", cluster.ingresses()?.first().context("a node")?);
+    let edge = format!("{}:8084", cluster.ingresses().first().context("a node")?);
     wait::until("the canary has its twentieth", LIMIT, async || {
         let service = cluster.client.service("canary_web").await.map_err(|status| status.to_string())?;
         let phase = service.rollout.map(|rollout| rollout.phase());
@@ -400,13 +391,12 @@ async fn ask(edge: &str) -> Result<String, String> {
     answer.map_err(|error| error.to_string())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn datagrams_reach_all_instances_through_every_node() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn datagrams_reach_all_instances_through_every_node() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let file = cluster.example("udp.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "udp"]).await?;
     cluster.ready("udp_echo", 2, LIMIT).await?;
-    for node in cluster.ingresses()? {
+    for node in cluster.ingresses() {
         let edge = format!("{node}:8053");
         let mut seen = BTreeSet::new();
         wait::until(&format!("{edge} leads to both"), LIMIT, async || {
@@ -420,7 +410,7 @@ async fn datagrams_reach_all_instances_through_every_node() -> Result<()> {
     cluster.skein(&["service", "scale", "udp_echo=1"]).await?;
     let left = cluster.ready("udp_echo", 1, LIMIT).await?;
     ensure!(left.len() == 1, "{}", show_instances(&left));
-    for node in cluster.ingresses()? {
+    for node in cluster.ingresses() {
         let edge = format!("{node}:8053");
         for _ in 0..6 {
             let who = wait::until("a datagram is answered", LIMIT, async || ask(&edge).await).await?;

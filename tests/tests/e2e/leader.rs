@@ -21,8 +21,9 @@ use skein_proto::{
 };
 use skein_tests::{
     client::Client,
-    deployment::{Deployment, Flags, show_instances},
+    deployment::{Deployment, Options},
     spec::{SAMPLE_IMAGE, SAMPLE_IMAGE_NEXT, service},
+    status::show_instances,
     wait, warnings,
     watch::{Watcher, is_ready},
 };
@@ -45,8 +46,7 @@ fn dice() -> SmallRng {
     SmallRng::seed_from_u64(seed)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_leaders_leave_no_trace() -> Result<()> {
+pub async fn killed_leaders_leave_no_trace() -> Result<()> {
     let mut dice = dice();
     let mut test = Test::start().await?;
     test.cluster.client.apply(scheduled("tick")).await?;
@@ -96,7 +96,7 @@ struct Test {
 
 impl Test {
     async fn start() -> Result<Self> {
-        let cluster = Deployment::start(3, 3, &Flags::default()).await?;
+        let cluster = Deployment::start(3, 3, &Options::default()).await?;
         cluster.client.apply(web(SAMPLE_IMAGE)).await?;
         cluster.ready(WEB, REPLICAS, LIMIT).await?;
         Ok(Self { cluster, image: SAMPLE_IMAGE, kills: 0 })
@@ -161,7 +161,7 @@ impl Test {
     async fn kill_leader(&mut self, after: Duration) -> Result<usize> {
         wait::let_pass(after).await;
         let leader = self.cluster.leader().await?;
-        self.cluster.masters[leader].process.kill()?;
+        self.cluster.masters[leader].kill().await?;
         self.kills += 1;
         Ok(leader)
     }
@@ -195,7 +195,7 @@ impl Test {
     /// Waits until three masters run, all nodes are active, and there are as many containers as replicas.
     async fn at_rest(&mut self, killed: Option<usize>) -> Result<()> {
         if let Some(index) = killed {
-            self.cluster.masters[index].process.start()?;
+            self.cluster.masters[index].start().await?;
             let wanted = self.applied().await?;
             let client = self.cluster.client.clone();
             wait::until("the killed master has caught up", LIMIT, async || {

@@ -12,14 +12,14 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
-    deployment::{Deployment, Flags},
-    http,
-    ports::Port,
-    tools, wait, warnings,
+    deployment::{Deployment, Options},
+    http, tools, wait, warnings,
 };
 
 /// Metrics are recorded every 15 s.
 const LIMIT: Duration = Duration::from_secs(60);
+/// In the test's own network namespace.
+const PROMETHEUS: &str = "127.0.0.1:9090";
 
 /// Queries for both systems. Their results have at most one label.
 const QUESTIONS: &[&str] = &[
@@ -34,12 +34,11 @@ const QUESTIONS: &[&str] = &[
     "avg by (node) (avg_over_time(kube_node_status_capacity{resource=\"memory\"}[30s]))",
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prometheus_reads_the_whole_cluster() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Flags { metrics: true, ..Flags::default() }).await?;
-    let (masters, agents) = (cluster.master_metrics()?, cluster.metrics()?);
+pub async fn a_prometheus_reads_the_whole_cluster() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options { metrics: true, ..Options::default() }).await?;
+    let (masters, agents) = (cluster.master_metrics(), cluster.metrics());
     let prometheus =
-        Prometheus::start(cluster.folder(), &[("masters", &masters), ("agents", &agents)]).await?;
+        Prometheus::start(cluster.directory(), &[("masters", &masters), ("agents", &agents)]).await?;
     let file = cluster.example("balance.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "balance"]).await?;
 
@@ -117,7 +116,6 @@ async fn same_as_top(cluster: &Deployment, prometheus: &Prometheus) -> Result<()
 /// A real Prometheus, with its data in the folder of the test.
 struct Prometheus {
     child: Child,
-    port: Port,
     log: PathBuf,
 }
 
@@ -130,9 +128,8 @@ impl Drop for Prometheus {
 
 impl Prometheus {
     async fn start(folder: &Path, jobs: &[(&str, &[String])]) -> Result<Self> {
-        let (file, log, port) =
-            (folder.join("prometheus.yml"), folder.join("prometheus.log"), Port::reserve()?);
-        let own = [port.address()];
+        let (file, log) = (folder.join("prometheus.yml"), folder.join("prometheus.log"));
+        let own = [PROMETHEUS.to_owned()];
         let jobs = jobs.iter().copied().chain([("prometheus", own.as_slice())]);
         let jobs: String = jobs
             .map(|(name, targets)| {
@@ -144,14 +141,14 @@ impl Prometheus {
         let child = Command::new(tools::find("prometheus", "prometheus")?)
             .arg(format!("--config.file={}", file.display()))
             .arg(format!("--storage.tsdb.path={}", folder.join("prometheus").display()))
-            .arg(format!("--web.listen-address={}", port.address()))
+            .arg(format!("--web.listen-address={PROMETHEUS}"))
             .stdin(Stdio::null())
             .stdout(written.try_clone()?)
             .stderr(written)
             .spawn()?;
-        let this = Self { child, port, log };
+        let this = Self { child, log };
         wait::until("Prometheus answers", LIMIT, async || {
-            let answer = http::get(&this.port.address(), "/-/ready").await;
+            let answer = http::get(PROMETHEUS, "/-/ready").await;
             answer.map(drop).map_err(|error| format!("{error:#}"))
         })
         .await?;
@@ -161,7 +158,7 @@ impl Prometheus {
     /// Returns the current values by the only label of the result.
     async fn ask(&self, question: &str) -> Result<BTreeMap<String, f64>> {
         let encoded: String = question.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let answer = http::get(&self.port.address(), &format!("/api/v1/query?query={encoded}")).await?;
+        let answer = http::get(PROMETHEUS, &format!("/api/v1/query?query={encoded}")).await?;
         let answer: Value = serde_json::from_str(&answer).with_context(|| answer.clone())?;
         let mut found = BTreeMap::new();
         for one in answer["data"]["result"].as_array().context("a vector")? {

@@ -3,11 +3,11 @@
 //!
 //! Deliberately not here: the resolution of names (`agent/core`) and DNS packets (`agent`).
 
-use std::{collections::BTreeSet, process::Command, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     http, wait, warnings,
 };
 
@@ -30,9 +30,9 @@ const HOST_MODE: &str = "services:
 async fn run(cluster: &Deployment, service: &str, words: &[&str]) -> Result<(bool, String)> {
     let all = cluster.containers().await?;
     let container = all.iter().find(|one| one.label("io.skein.service-name") == service);
-    let id = &container.with_context(|| format!("a container of {service}"))?.id;
-    let arguments = [&["exec", id, "/skein-sample"], words].concat();
-    let output = Command::new("docker").args(arguments).output()?;
+    let container = container.with_context(|| format!("a container of {service}"))?;
+    let command = format!("docker exec {} /skein-sample {}", container.id, words.join(" "));
+    let output = cluster.node(&container.machine)?.output(&command).await?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok((output.status.success(), printed + &String::from_utf8_lossy(&output.stderr)))
 }
@@ -53,9 +53,8 @@ async fn answered(cluster: &Deployment, url: &str, count: usize) -> Result<BTree
     Ok(seen)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_talk_by_name_while_they_come_go_and_nobody_governs() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &Flags { names: true, ..Flags::default() }).await?;
+pub async fn services_talk_by_name_while_they_come_go_and_nobody_governs() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let file = cluster.example("names.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "names"]).await?;
     cluster.ready("names_asker", 2, LIMIT).await?;
@@ -87,15 +86,15 @@ async fn services_talk_by_name_while_they_come_go_and_nobody_governs() -> Result
     .await?;
     ensure!(resolve(&cluster, "web").await?.contains(&address), "the address stays");
 
-    for master in &mut cluster.masters {
-        master.process.kill()?;
+    for master in &cluster.masters {
+        master.kill().await?;
     }
     answered(&cluster, "http://web:8080/", 6).await?;
     ensure!(resolve(&cluster, "nobody").await?.contains("NXDOMAIN"), "also without masters");
     // Restarted agents receive nothing from the masters.
-    for agent in &mut cluster.agents {
-        agent.end().await?;
-        agent.start()?;
+    for agent in &cluster.agents {
+        agent.stop().await?;
+        agent.start().await?;
     }
     wait::until("names are there again without masters", LIMIT, async || {
         let seen = answered(&cluster, "http://web:8080/", 1).await.map_err(|error| format!("{error:#}"))?;
@@ -103,8 +102,8 @@ async fn services_talk_by_name_while_they_come_go_and_nobody_governs() -> Result
     })
     .await?;
     answered(&cluster, "http://web:8080/", 6).await?;
-    for master in &mut cluster.masters {
-        master.process.start()?;
+    for master in &cluster.masters {
+        master.start().await?;
     }
     cluster.all_nodes_ready().await?;
 
@@ -114,19 +113,20 @@ async fn services_talk_by_name_while_they_come_go_and_nobody_governs() -> Result
         wait::expect(told.contains("NXDOMAIN"), || told.clone())
     })
     .await?;
-    // Listening succeeds only if this machine has the address.
-    wait::until("the address is gone from this machine", SOON, async || {
-        let listened = std::net::TcpListener::bind((address.as_str(), 0));
-        wait::expect(listened.is_err(), || format!("{address} is still there"))
-    })
-    .await?;
+    for agent in &cluster.agents {
+        wait::until("the address is gone from the node", SOON, async || {
+            let addresses = agent.machine.run("ip address").await.map_err(|error| format!("{error:#}"))?;
+            wait::expect(!addresses.contains(&format!("inet {address}/")), || addresses)
+        })
+        .await?;
+    }
     cluster.skein(&["stack", "rm", "names"]).await?;
     cluster.no_containers(LIMIT).await?;
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
 async fn deploy(cluster: &Deployment, stack: &str, text: &str) -> Result<()> {
-    let file = cluster.folder().join(format!("{stack}.yaml"));
+    let file = cluster.directory().join(format!("{stack}.yaml"));
     std::fs::write(&file, text)?;
     cluster.skein(&["stack", "deploy", "-c", &file.display().to_string(), stack]).await?;
     Ok(())
@@ -140,9 +140,8 @@ async fn answers(cluster: &Deployment, what: &str) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_image_exposes_is_reached_by_name_also_after_a_restart_without_masters() -> Result<()> {
-    let mut cluster = Deployment::start(1, 1, &Flags { names: true, ..Flags::default() }).await?;
+pub async fn what_an_image_exposes_is_reached_by_name_also_after_a_restart_without_masters() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &Options::default()).await?;
     deploy(&cluster, "names", UNDECLARED).await?;
     for service in ["names_asker", "names_db", "names_busy"] {
         cluster.ready(service, 1, LIMIT).await?;
@@ -154,22 +153,24 @@ async fn what_an_image_exposes_is_reached_by_name_also_after_a_restart_without_m
     deploy(&cluster, "edge", HOST_MODE).await?;
     cluster.ready("edge_bound", 1, LIMIT).await?;
     wait::until("the node's port answers", LIMIT, async || {
-        http::get("127.0.0.1:8096", "/").await.map_err(|error| format!("{error:#}"))
+        http::get(&format!("{}:8096", cluster.ingresses()[0]), "/")
+            .await
+            .map_err(|error| format!("{error:#}"))
     })
     .await?;
     let who = answered(&cluster, "http://busy:8096/", 1).await?;
     ensure!(who.iter().all(|who| who.contains("busy")), "{who:?}");
 
-    for master in &mut cluster.masters {
-        master.process.kill()?;
+    for master in &cluster.masters {
+        master.kill().await?;
     }
     let all = cluster.containers().await?;
     let db =
         all.iter().find(|one| one.label("io.skein.service-name") == "names_db").context("a container")?;
-    cluster.docker.kill(&db.id).await?;
+    cluster.kill_container(db).await?;
     answers(&cluster, "the next attempt answers without masters").await?;
-    for master in &mut cluster.masters {
-        master.process.start()?;
+    for master in &cluster.masters {
+        master.start().await?;
     }
     cluster.all_nodes_ready().await?;
     for stack in ["edge", "names"] {

@@ -1,22 +1,31 @@
-//! Tests the Debian package and the tarball as users install them.
-//!
-//! Deliberately not here: the steps, which are the shell commands of a user (`packaging/test.sh`).
+//! Tests the Debian package and the tarball as users install them. The steps are in `packages/lifecycle.sh`.
 
-use std::process::Command;
+use std::{path::Path, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
-use skein_tests::process::binary;
+use skein_tests::{machines::Machines, process::binary};
 
-#[test]
-fn packages_install_upgrade_and_purge() -> Result<()> {
+const BUILD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/packages/build.sh");
+/// Compression would only take time here, and the maintainer's address is that of the host that builds the package.
+const IGNORED_TAGS: &str = "uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball,\
+                            bogus-mail-host,bogus-mail-host-in-debian-changelog";
+
+pub async fn packages_install_upgrade_and_purge() -> Result<()> {
+    let machines = Machines::new()?;
+    build(&machines.shared())?;
+    let machine = machines.add_without_skein("n1", 1).await?;
+    machine.load_images("sample").await?;
+    machine.write("lifecycle.sh", include_str!("packages/lifecycle.sh"))?;
+    println!("{}", machine.run("bash lifecycle.sh").await?);
+    let lintian = format!(
+        ". /mnt/variables; lintian --allow-root --fail-on error --suppress-tags {IGNORED_TAGS} /mnt/$old"
+    );
+    machine.run(&lintian).await.map(drop)
+}
+
+fn build(output: &Path) -> Result<()> {
     let program = binary("skein")?;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/test.sh");
-    let run = Command::new(script)
-        .arg(program.parent().context("the folder of the binaries")?)
-        .output()
-        .context("start packaging/test.sh")?;
-    let said = [run.stdout, run.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    println!("{said}");
-    ensure!(run.status.success(), "{}", said.trim_end());
+    let status = Command::new(BUILD).arg(program.parent().context("a directory")?).arg(output).status()?;
+    ensure!(status.success(), "{BUILD}: {status}");
     Ok(())
 }

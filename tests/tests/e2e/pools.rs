@@ -1,59 +1,89 @@
-//! Tests a node pool whose provider is a program. It starts and stops real agents on this machine as services need
-//! them, and the leader is killed in between.
+//! Tests a node pool whose provider is a program. It boots and wipes machines as services need them, and the leader is
+//! killed in between.
 //!
 //! Invariant tested throughout: no instance is lost, no node is created twice, and only nodes that the provider started
-//! are ended.
+//! are deleted.
 
 use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::Arc,
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skein_proto::v1;
 use skein_tests::{
-    deployment::{Deployment, Flags},
-    process,
+    deployment::{Deployment, Options},
+    machines::Machines,
     spec::service,
     wait, warnings,
     watch::{Watcher, is_ready},
 };
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpListener,
+};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The folder of the provider. Dropping it ends the provider's agents.
-struct Provider {
-    folder: PathBuf,
+/// The provider program on the masters, which forwards each call to [`Cloud`].
+const PROVIDER: &str = r#"#!/bin/bash
+set -e
+exec 3<>/dev/tcp/10.0.0.254/4000
+echo "$SKEIN_ACTION ${SKEIN_NODE:--} $SKEIN_MASTERS" >&3
+cat <&3
+"#;
+
+/// Creates and deletes test machines, and counts them.
+#[derive(Default)]
+struct Cloud {
+    created: AtomicU8,
+    deleted: AtomicU8,
 }
 
-impl Provider {
-    fn lines(&self, name: &str) -> usize {
-        fs::read_to_string(self.folder.join("burst").join(name)).map_or(0, |text| text.lines().count())
-    }
-}
-
-impl Drop for Provider {
-    fn drop(&mut self) {
-        let Ok(nodes) = fs::read_dir(self.folder.join("burst")) else { return };
-        for node in nodes.flatten() {
-            let name = node.file_name().to_string_lossy().into_owned();
-            // The program records which processes it has started.
-            let _ = Command::new(script())
-                .args([self.folder.as_os_str(), "skein-agent".as_ref()])
-                .env("SKEIN_POOL", "burst")
-                .env("SKEIN_ACTION", "delete")
-                .env("SKEIN_NODE", name)
-                .status();
+impl Cloud {
+    async fn serve(&self, machines: &Machines, listener: TcpListener) -> Result<()> {
+        let mut nodes = BTreeMap::new();
+        loop {
+            let (mut stream, mut line) = (BufReader::new(listener.accept().await?.0), String::new());
+            stream.read_line(&mut line).await?;
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["create", name, masters] if !nodes.contains_key(name) => {
+                    let machine = machines.add(name, 20 + self.created.fetch_add(1, Relaxed)).await?;
+                    machine.load_images("sample").await?;
+                    machine.agent().unset(&["join"])?;
+                    machine.agent().configure(&format!("pool = 'burst'\nmasters = '{masters}'"))?;
+                    machine.agent().enable().await?;
+                    nodes.insert(name.to_owned(), machine);
+                }
+                ["delete", name, _] => {
+                    if let Some(machine) = nodes.remove(name) {
+                        machine.wipe().await?;
+                        self.deleted.fetch_add(1, Relaxed);
+                    }
+                }
+                ["list", ..] => {
+                    let node = |name| json!({"id": name, "name": name, "state": "running"});
+                    let list = json!({"nodes": nodes.keys().map(node).collect::<Vec<_>>()});
+                    // The leader may have been killed in the meantime.
+                    let _ = stream.write_all(list.to_string().as_bytes()).await;
+                }
+                _ => {}
+            }
         }
     }
-}
 
-fn script() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/pools/local-pool")
+    fn check(&self, created: u8, deleted: u8) -> Result<()> {
+        let counts = (self.created.load(Relaxed), self.deleted.load(Relaxed));
+        ensure!(counts == (created, deleted), "{counts:?} machines were created and deleted");
+        Ok(())
+    }
 }
 
 async fn pool(cluster: &Deployment) -> Result<Value> {
@@ -74,16 +104,14 @@ async fn until(cluster: &Deployment, what: &str, wanted: impl Fn(&[String]) -> b
     .await
 }
 
-async fn start() -> Result<(Deployment, Provider)> {
-    let programs = script().parent().context("a folder")?.canonicalize()?;
-    let master = vec!["--provider-dir".to_owned(), programs.to_string_lossy().into_owned()];
-    let cluster = Deployment::start(3, 1, &Flags { master, ..Flags::default() }).await?;
-    let provider = Provider { folder: cluster.folder().join("pool") };
+/// Creates the pool, and a service that fills one node.
+async fn deploy(cluster: &Deployment) -> Result<()> {
+    let program = cluster.directory().join("provider");
+    fs::write(&program, PROVIDER)?;
+    fs::set_permissions(&program, Permissions::from_mode(0o755))?;
     let node = cluster.client.nodes().await?.into_iter().next().context("a node")?;
     let capacity = node.description.and_then(|description| description.capacity).context("a capacity")?;
-    let agent = process::binary("skein-agent")?;
-    let words = format!("local-pool {} {}", provider.folder.display(), agent.display());
-    let file = cluster.folder().join("pool.yaml");
+    let file = cluster.directory().join("pool.yaml");
     let (cpus, memory) = (capacity.cpu_millis as f64 / 1_000.0, capacity.memory_bytes);
     fs::write(
         &file,
@@ -91,15 +119,12 @@ async fn start() -> Result<(Deployment, Provider)> {
             "pools:
   burst:
     provider:
-      exec:
-        create: {words} --advertise-address 127.0.0.1 --proxy-threads 0 --dns-address off
-        delete: {words}
-        list: {words}
+      exec: {{create: provider, delete: provider, list: provider}}
     max: 3
     template: {{cpus: '{cpus}', memory: {memory}}}
     quiet: 3s
     cooldown: 2s
-    call_timeout: 15s
+    call_timeout: 60s
     backoff: 1s
     headroom: 0%
 "
@@ -111,8 +136,7 @@ async fn start() -> Result<(Deployment, Provider)> {
     let reservation = v1::Resources { cpu_millis: capacity.cpu_millis * 6 / 10, memory_bytes: 0 };
     web.resources = Some(v1::ResourceRequirements { reservation: Some(reservation), ..Default::default() });
     cluster.client.apply(web).await?;
-    cluster.ready("web", 1, LIMIT).await?;
-    Ok((cluster, provider))
+    cluster.ready("web", 1, LIMIT).await.map(drop)
 }
 
 async fn all_gone(cluster: &Deployment) -> Result<()> {
@@ -124,15 +148,25 @@ async fn all_gone(cluster: &Deployment) -> Result<()> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<()> {
-    let (mut cluster, provider) = Box::pin(start()).await?;
+pub async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<()> {
+    let options = Options { master: "provider-dir = '/mnt'", ..Options::default() };
+    let (cluster, cloud) = (Deployment::start(3, 1, &options).await?, Cloud::default());
+    let listener = TcpListener::bind("10.0.0.254:4000").await?;
+    tokio::select! {
+        result = cloud.serve(&cluster.machines, listener) => result?,
+        result = Box::pin(grow_and_shrink(&cluster, &cloud)) => result?,
+    }
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::LOST_QUORUM]).await
+}
+
+async fn grow_and_shrink(cluster: &Deployment, cloud: &Cloud) -> Result<()> {
+    deploy(cluster).await?;
     let watcher = Watcher::start(Arc::clone(&cluster.client), 3, 0, "web");
     let begun = Instant::now();
     cluster.client.scale("web", 3).await?;
     cluster.ready("web", 3, LIMIT).await?;
     eprintln!("a burst that needs two more nodes ran after {:.1} s", begun.elapsed().as_secs_f32());
-    ensure!(provider.lines("created") == 2, "{} were made", provider.lines("created"));
+    cloud.check(2, 0)?;
     let history = cluster.skein(&["pool", "history", "burst"]).await?;
     ensure!(history.contains("room for web."), "{history}");
 
@@ -148,31 +182,30 @@ async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<()> 
 
     cluster.client.scale("web", 1).await?;
     let begun = Instant::now();
-    all_gone(&cluster).await?;
+    all_gone(cluster).await?;
     eprintln!("they were gone again after {:.1} s", begun.elapsed().as_secs_f32());
-    ensure!(provider.lines("deleted") == 2, "{} were deleted", provider.lines("deleted"));
+    cloud.check(2, 2)?;
 
     // The leader is killed while the pool grows …
     cluster.client.scale("web", 3).await?;
-    until(&cluster, "nodes are asked for", |phases| !phases.is_empty()).await?;
+    until(cluster, "nodes are asked for", |phases| !phases.is_empty()).await?;
     let leader = cluster.leader().await?;
-    cluster.masters[leader].process.kill()?;
+    cluster.masters[leader].kill().await?;
     cluster.ready("web", 3, LIMIT).await?;
-    until(&cluster, "two nodes have joined", |phases| phases == ["POOL_PHASE_JOINED"; 2]).await?;
-    ensure!(provider.lines("created") == 4, "{} were made", provider.lines("created"));
-    cluster.masters[leader].process.start()?;
+    until(cluster, "two nodes have joined", |phases| phases == ["POOL_PHASE_JOINED"; 2]).await?;
+    cloud.check(4, 2)?;
+    cluster.masters[leader].start().await?;
 
     // … and while it shrinks.
     cluster.client.scale("web", 1).await?;
     let leaving = ["POOL_PHASE_CORDONED", "POOL_PHASE_DRAINING", "POOL_PHASE_DELETING"];
-    until(&cluster, "a node goes", |phases| phases.iter().any(|phase| leaving.contains(&phase.as_str())))
+    until(cluster, "a node goes", |phases| phases.iter().any(|phase| leaving.contains(&phase.as_str())))
         .await?;
     let leader = cluster.leader().await?;
-    cluster.masters[leader].process.kill()?;
-    all_gone(&cluster).await?;
-    cluster.masters[leader].process.start()?;
-    ensure!(provider.lines("created") == 4, "{} were made", provider.lines("created"));
-    ensure!(provider.lines("deleted") == 4, "{} were deleted", provider.lines("deleted"));
+    cluster.masters[leader].kill().await?;
+    all_gone(cluster).await?;
+    cluster.masters[leader].start().await?;
+    cloud.check(4, 4)?;
     let ready = cluster.ready("web", 1, LIMIT).await?;
     ensure!(ready.iter().all(is_ready));
     ensure!(watcher.fewest_ready(1) >= 1, "web was missing: {}", watcher.fewest_ready(1));
@@ -182,6 +215,32 @@ async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<()> 
 
     cluster.skein(&["pool", "rm", "burst"]).await?;
     cluster.skein(&["service", "rm", "web", "api"]).await?;
-    cluster.no_containers(LIMIT).await?;
-    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::LOST_QUORUM]).await
+    cluster.no_containers(LIMIT).await
+}
+
+/// Calls `examples/pools/local-pool` as a master does.
+pub async fn the_example_provider_starts_and_stops_an_agent() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &Options::default()).await?;
+    let machine = cluster.node("n1")?;
+    machine.write("local-pool", include_str!("../../../examples/pools/local-pool"))?;
+    let call = async |action: &str| {
+        let command = format!(
+            "SKEIN_POOL=burst SKEIN_NODE=burst-1 SKEIN_MASTERS=10.0.0.1:7070 SKEIN_ACTION={action} bash local-pool \
+             /var/pool skein-agent --advertise-address 127.0.0.1 --proxy-threads 0 --dns-address off"
+        );
+        machine.run(&command).await
+    };
+    let listed = async || anyhow::Ok(serde_json::from_str::<Value>(&call("list").await?)?["nodes"].clone());
+    call("create").await?;
+    call("create").await?;
+    ensure!(machine.read("/var/pool/burst/created")? == "burst-1\n", "a retry creates another node");
+    ensure!(listed().await? == json!([{"id": "burst-1", "name": "burst-1", "state": "running"}]));
+    wait::until("the node joins", LIMIT, async || {
+        let nodes = cluster.client.nodes().await.map_err(|status| status.to_string())?;
+        wait::expect(nodes.len() == 2, || format!("{} nodes", nodes.len()))
+    })
+    .await?;
+    call("delete").await?;
+    ensure!(listed().await? == json!([]) && cluster.agents[0].is_running());
+    cluster.finish(&[]).await
 }

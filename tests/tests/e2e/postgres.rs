@@ -1,10 +1,10 @@
-//! Tests backups of a real PostgreSQL: a client writes while they are made, its node is lost with its disk, and another
+//! Tests backups of a real PostgreSQL: a client writes while they are made, its node loses power, and another
 //! node continues with the last backup. Prints for how long the database was away. The backups are in a bucket.
 //!
 //! Deliberately not here: backups of files (`volumes`).
 
 use std::{
-    env, fs,
+    fs,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -13,8 +13,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::try_join_all;
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     wait, warnings,
 };
 use tokio::{
@@ -28,12 +29,8 @@ use crate::s3_server;
 const LIMIT: Duration = Duration::from_secs(60);
 /// Time limit of a statement.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
-/// Both nodes share one engine, and with it the volume.
-const VOLUME: &str = "skein-test-postgres";
 /// The commands for a backup of PostgreSQL are those that users read here.
 const MANUAL: &str = include_str!("../../../docs/volume-backups.md");
-/// URL of another S3 server than the test's own. It needs the bucket `shop` and the key `id` with the secret `secret`.
-const S3_SERVER: &str = "SKEIN_TEST_S3_SERVER";
 
 /// A connection in PostgreSQL's own protocol, which is simple without a password.
 struct Session(TcpStream);
@@ -109,19 +106,19 @@ fn compose() -> Result<String> {
         {dump}
         {load}
 volumes:
-  data: {{ name: {VOLUME} }}
+  data:
 "
     ))
 }
 
 /// Deploys the database, and says where its backups are.
 async fn deploy(cluster: &Deployment) -> Result<()> {
-    let folder = cluster.folder();
+    let folder = cluster.directory();
     fs::write(folder.join("compose.yaml"), compose()?)?;
     fs::write(folder.join("password"), "a password of the backups\n")?;
     fs::write(folder.join("keys"), "id:secret")?;
     fs::create_dir_all(folder.join("buckets/shop"))?;
-    let server = env::var(S3_SERVER).unwrap_or_else(|_| s3_server::start(&folder.join("buckets")));
+    let server = s3_server::start(&folder.join("buckets"), &cluster.machines.test_address());
     cluster.skein(&["secret", "set", "volume-backup-password", "./password"]).await?;
     cluster.skein(&["secret", "set", "volume-backup-s3", "./keys"]).await?;
     let (place, server) =
@@ -149,14 +146,13 @@ async fn delete_and_restore(cluster: &Deployment, database: &mut Session) -> Res
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_continues_on_another_node_with_all_rows_of_its_backup() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &Flags { secured: true, ..Flags::default() }).await?;
-    cluster.docker.remove_volume(VOLUME).await?;
+pub async fn a_database_continues_on_another_node_with_all_rows_of_its_backup() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options { secured: true, ..Options::default() }).await?;
+    try_join_all(cluster.agents.iter().map(|agent| agent.machine.load_images("postgres"))).await?;
     deploy(&cluster).await?;
     let placed = cluster.ready("shop_db", 1, LIMIT).await?;
     let lost = usize::from(placed.first().context("an instance")?.node_name == "n2");
-    let (other, address) = (["n2", "n1"][lost], format!("{}:5432", cluster.ingresses()?[1 - lost]));
+    let (other, address) = (["n2", "n1"][lost], format!("{}:5432", cluster.ingresses()[1 - lost]));
     delete_and_restore(&cluster, &mut connect(&address).await?).await?;
 
     let last = Arc::new(AtomicU32::new(0));
@@ -169,12 +165,9 @@ async fn a_database_continues_on_another_node_with_all_rows_of_its_backup() -> R
     }
 
     let killed = Instant::now();
-    cluster.agents[lost].kill()?;
-    for container in cluster.containers().await? {
-        cluster.docker.remove(&container.id).await?;
-    }
-    cluster.docker.remove_volume(VOLUME).await?;
-    writer.await?;
+    cluster.agents[lost].machine.power_off().await?;
+    // Its last statement gets no response.
+    writer.abort();
     let ordered = Instant::now();
     cluster.skein(&["volume", "restore", "shop_db.1", "--to", other]).await?;
     let mut database = connect(&address).await?;
@@ -189,10 +182,9 @@ async fn a_database_continues_on_another_node_with_all_rows_of_its_backup() -> R
     println!("{rows} rows were saved, and {} later ones are lost", written - saved);
     database.ask(&format!("INSERT INTO orders VALUES ({})", written + 1)).await?;
 
-    cluster.agents[lost].start()?;
+    cluster.agents[lost].machine.boot().await?;
     cluster.all_nodes_ready().await?;
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.docker.remove_volume(VOLUME).await?;
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }

@@ -1,8 +1,7 @@
 //! Tests `examples/routes.yaml` with real processes and real Docker: hosts and paths, TLS, and a change of the
 //! certificate while connections are open.
 //!
-//! Invariant tested: a new certificate closes no connection and replaces no instance. The ports differ from the
-//! example, because the test may not be permitted to listen on 80 and 443.
+//! Invariant tested: a new certificate closes no connection and replaces no instance.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -13,7 +12,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName},
 };
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     wait, warnings,
 };
 use tokio::{
@@ -23,24 +22,20 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 const LIMIT: Duration = Duration::from_secs(40);
-const HTTPS: u16 = 8443;
-const HTTP: u16 = 8090;
+const HTTPS: u16 = 443;
+const HTTP: u16 = 80;
 
-/// Returns the example with other ports and this name of the config.
+/// Returns the example with this name of the config.
 fn compose(cluster: &Deployment, config: &str) -> Result<String> {
     let file = cluster.example("routes.yaml", "v1")?;
-    let tls = format!("listen: {HTTPS}, tls: {{ certificate: shop-cert, redirect: {HTTP} }} }}");
     let mut text = fs::read_to_string(&file)?;
     for (from, to) in [
-        ("tls: shop-cert }".to_owned(), tls.clone()),
-        ("tls: { certificate: shop-cert, redirect: true } }".to_owned(), tls),
         // A path that the sample service supports.
-        ("path: /api,".to_owned(), "path: /slow,".to_owned()),
-        ("port: 8080 }".to_owned(), format!("port: 8080, listen: {HTTP} }}")),
-        ("{ external: true }".to_owned(), format!("{{ external: true, name: {config} }}")),
+        ("path: /api,", "path: /slow,"),
+        ("{ external: true }", &format!("{{ external: true, name: {config} }}")),
     ] {
-        ensure!(text.contains(&from), "the example no longer says {from}");
-        text = text.replace(&from, &to);
+        ensure!(text.contains(from), "the example no longer contains {from}");
+        text = text.replace(from, to);
     }
     fs::write(&file, text)?;
     Ok(file)
@@ -50,7 +45,7 @@ fn compose(cluster: &Deployment, config: &str) -> Result<String> {
 async fn certificate(cluster: &Deployment, name: &str) -> Result<CertificateDer<'static>> {
     let names = vec!["shop.example".to_owned(), "*.shop.example".to_owned()];
     let made = rcgen::generate_simple_self_signed(names)?;
-    let file = cluster.folder().join(format!("{name}.pem"));
+    let file = cluster.directory().join(format!("{name}.pem"));
     fs::write(&file, format!("{}{}", made.cert.pem(), made.signing_key.serialize_pem()))?;
     cluster.skein(&["config", "create", name, file.to_str().context("a path in UTF-8")?]).await?;
     Ok(made.cert.der().clone())
@@ -106,19 +101,18 @@ async fn leads(nodes: &[String], trusted: &CertificateDer<'static>, path: &str, 
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_share_a_port_and_a_new_certificate_ends_no_connection() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn services_share_a_port_and_a_new_certificate_ends_no_connection() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options::default()).await?;
     let first = certificate(&cluster, "shop-cert").await?;
     let file = compose(&cluster, "shop-cert")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "shop"]).await?;
-    let nodes = cluster.ingresses()?;
+    let nodes = cluster.ingresses();
     leads(&nodes, &first, "/", "shop_web").await?;
     leads(&nodes, &first, "/slow?ms=0", "shop_api").await?;
     for node in &nodes {
         let moved = plain(node, "shop.example", "/a?b").await?;
-        let place = format!("location: https://shop.example:{HTTPS}/a?b");
-        ensure!(moved.starts_with("HTTP/1.1 308") && moved.contains(&place), "{moved}");
+        let place = "location: https://shop.example/a?b";
+        ensure!(moved.starts_with("HTTP/1.1 308") && moved.contains(place), "{moved}");
         wait::until("other names lead to the other service", LIMIT, async || {
             let answer = plain(node, "a.shop.example", "/").await.map_err(|error| format!("{error:#}"))?;
             wait::expect(answer.contains("\"SKEIN_SERVICE\":\"shop_other\""), || answer)
@@ -147,16 +141,16 @@ async fn services_share_a_port_and_a_new_certificate_ends_no_connection() -> Res
     drop(open);
 
     // Agents fetched the certificates from the masters, and still have them after a restart without masters.
-    for master in &mut cluster.masters {
-        master.process.kill()?;
+    for master in &cluster.masters {
+        master.kill().await?;
     }
-    for agent in &mut cluster.agents {
-        agent.end().await?;
-        agent.start()?;
+    for agent in &cluster.agents {
+        agent.stop().await?;
+        agent.start().await?;
     }
     leads(&nodes, &second, "/", "shop_web").await?;
-    for master in &mut cluster.masters {
-        master.process.start()?;
+    for master in &cluster.masters {
+        master.start().await?;
     }
     cluster.all_nodes_ready().await?;
 

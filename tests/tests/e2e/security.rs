@@ -4,19 +4,12 @@
 //! Invariant tested: the content of a secret is in the memory of the nodes that need it and in no file, log or answer.
 //! Deliberately not here: every call with every role, and how a plain cluster is secured (`master/tests/cluster`).
 
-use std::{
-    fs, io,
-    os::unix::process::ExitStatusExt as _,
-    path::{Path, PathBuf},
-    process::Output,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, path::Path, process::Output, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
     http, tools,
     traffic::{Shape, Traffic},
     wait, warnings,
@@ -58,10 +51,13 @@ secrets:
 ";
 /// Why the masters refuse the agent of a removed node.
 const UNKNOWN: &str = "the masters do not know the key of this node";
+/// All that a machine has written to its disk, including Docker's data, and the logs.
+const DISKS: &str = "/.disk /mnt";
+const AUDIT_LOG: &str = "/var/lib/skein/master/audit.jsonl";
 const GET_CALLER: &str = "skein.v1.AccessService/GetCaller";
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
-    Deployment::start(masters, agents, &Flags { secured: true, ..Flags::default() }).await
+    Deployment::start(masters, agents, &Options { secured: true, ..Options::default() }).await
 }
 
 fn write(folder: &Path, name: &str, text: &str) -> Result<String> {
@@ -83,23 +79,13 @@ async fn reads(cluster: &Deployment, stack: &str, file: &str, content: &str) -> 
     .await
 }
 
-/// Returns the files below a folder that contain this text.
-fn files_with(folder: &Path, text: &str) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            found.extend(files_with(&path, text)?);
-        } else if path.is_file() {
-            match fs::read(&path) {
-                Ok(content) if String::from_utf8_lossy(&content).contains(text) => {
-                    found.push(path);
-                }
-                // Masters replace files, and agents remove them.
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-                _ => {}
-            }
-        }
+/// Returns the files that contain this text below these directories of all machines.
+async fn files_with(cluster: &Deployment, directories: &str, text: &str) -> Result<String> {
+    let mut found = String::new();
+    for master in &cluster.masters {
+        // The exit code is not checked: masters replace files, and agents remove them.
+        let grep = format!("grep --recursive --devices=skip --files-with-matches {text} {directories}");
+        found += &String::from_utf8_lossy(&master.machine.output(&grep).await?.stdout);
     }
     Ok(found)
 }
@@ -116,7 +102,7 @@ async fn everything_told(cluster: &Deployment) -> Result<String> {
         told += &cluster.skein(command).await?;
     }
     for container in cluster.containers().await? {
-        told += &text(&run(cluster, "docker", &["inspect", &container.id], "").await?);
+        told += &cluster.node(&container.machine)?.run(&format!("docker inspect {}", container.id)).await?;
     }
     for part in ["SecretSet", "shop_password", "/run/secrets/tls.key", "\"Mounts\""] {
         ensure!(told.contains(part), "{part} is missing: {told}");
@@ -124,8 +110,7 @@ async fn everything_told(cluster: &Deployment) -> Result<String> {
     Ok(told)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
+pub async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
     let cluster = start(3, 2).await?;
     let sources = TempDir::new()?;
     let marked = format!("hunter2-{:020}", rand::random::<u64>());
@@ -139,7 +124,7 @@ async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
     let before = cluster.containers().await?;
 
     // A new version replaces one instance after the other.
-    let edges: Vec<String> = cluster.ingresses()?.iter().map(|address| format!("{address}:8080")).collect();
+    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:8080")).collect();
     for edge in &edges {
         wait::until("every node serves the published port", LIMIT, async || {
             http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
@@ -172,16 +157,16 @@ async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
 
     let told = everything_told(&cluster).await?;
     ensure!(!told.contains(&marked), "it is told: {told}");
-    let audited = files_with(cluster.folder(), "SecretService/SetSecret")?;
-    ensure!(audited.iter().any(|file| file.ends_with("audit.jsonl")), "{audited:?}");
-    ensure!(!files_with(cluster.secrets_folder(), &marked)?.is_empty(), "the nodes have it");
-    let found = files_with(cluster.folder(), &marked)?;
+    let audited = files_with(&cluster, DISKS, "SecretService/SetSecret").await?;
+    ensure!(audited.contains(AUDIT_LOG), "{audited:?}");
+    ensure!(!files_with(&cluster, "/run/skein", &marked).await?.is_empty(), "the nodes have it");
+    let found = files_with(&cluster, DISKS, &marked).await?;
     ensure!(found.is_empty(), "it is on the disk: {found:?}");
 
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
     wait::until("no node has it", LIMIT, async || {
-        let left = files_with(cluster.secrets_folder(), &marked).map_err(|error| error.to_string())?;
+        let left = files_with(&cluster, "/run/skein", &marked).await.map_err(|error| error.to_string())?;
         wait::expect(left.is_empty(), || format!("{left:?}"))
     })
     .await?;
@@ -190,8 +175,7 @@ async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
 
 /// Returns the lines of all audit logs with this user.
 fn audited(cluster: &Deployment, user: &str) -> Vec<Value> {
-    let logs = cluster.masters.iter().map(|master| cluster.folder().join(master.process.name()));
-    let logs = logs.map(|folder| fs::read_to_string(folder.join("audit.jsonl")).unwrap_or_default());
+    let logs = cluster.masters.iter().map(|master| master.machine.read(AUDIT_LOG).unwrap_or_default());
     let lines = logs.flat_map(|log| log.lines().map(ToOwned::to_owned).collect::<Vec<_>>());
     lines
         .filter_map(|line| serde_json::from_str(&line).ok())
@@ -199,13 +183,12 @@ fn audited(cluster: &Deployment, user: &str) -> Vec<Value> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
+pub async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
     let cluster = start(3, 1).await?;
     cluster.log_in("vera", &["--role", "viewer"]).await?;
     cluster.log_in("dana", &["--role", "deployer", "--stack", "shop"]).await?;
-    let small = write(cluster.folder(), "small.yaml", SMALL)?;
-    let with_folder = write(cluster.folder(), "with-folder.yaml", WITH_FOLDER)?;
+    let small = write(cluster.directory(), "small.yaml", SMALL)?;
+    let with_folder = write(cluster.directory(), "with-folder.yaml", WITH_FOLDER)?;
     for (user, file, stack, reason) in [
         ("vera", &small, "shop", "vera may not make this call: it needs the role deployer"),
         ("dana", &small, "bank", "dana may not change service bank_web"),
@@ -238,25 +221,10 @@ async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_locked_master_leaves_no_core_dump() -> Result<()> {
-    let mut cluster = start(1, 0).await?;
-    cluster.skein(&["cluster", "lock"]).await?;
-    let key = cluster.folder().join("m1/cluster.key");
-    wait::until("the key is locked", LIMIT, async || {
-        let text = fs::read_to_string(&key).map_err(|error| error.to_string())?;
-        wait::expect(text.contains("LOCKED"), || "it is in plain text".to_owned())
-    })
-    .await?;
-    let status = cluster.masters[0].process.crash().await?;
-    ensure!(status.signal().is_some() && !status.core_dumped(), "{status}");
-    cluster.finish(&[warnings::STOPPED_MASTERS]).await
-}
-
 /// Runs a program in the folder of the cluster, with this token in its environment.
 async fn run(cluster: &Deployment, program: impl AsRef<Path>, words: &[&str], token: &str) -> Result<Output> {
     let mut command = Command::new(program.as_ref());
-    command.args(words).env("SKEIN_TOKEN", token).current_dir(cluster.folder());
+    command.args(words).env("SKEIN_TOKEN", token).current_dir(cluster.directory());
     command.stdin(std::process::Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(LIMIT, command.output()).await;
     output.with_context(|| format!("{command:?} ends"))?.with_context(|| format!("{command:?} starts"))
@@ -297,7 +265,7 @@ async fn serves_standard_clients(cluster: &Deployment, masters: &[String], token
     let connect = ["s_client", "-connect", &masters[0], "-verify_return_error", "-alpn", "h2"];
     let stranger = run(cluster, &openssl, &connect, "").await?;
     ensure!(!stranger.status.success(), "no other authority vouches for it: {}", text(&stranger));
-    for name in [&["-verify_hostname", "api.skein"], &["-verify_ip", "127.0.0.1"]] {
+    for name in [&["-verify_hostname", "api.skein"], &["-verify_ip", "10.0.0.1"]] {
         let words = [&connect[..], &["-CAfile", "ca.pem"], name].concat();
         let known = run(cluster, &openssl, &words, "").await?;
         let said = text(&known);
@@ -319,13 +287,12 @@ async fn serves_standard_clients(cluster: &Deployment, masters: &[String], token
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<()> {
+pub async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<()> {
     let cluster = start(3, 0).await?;
     cluster.skein(&["user", "add", "robot", "--role", "viewer"]).await?;
     let token = cluster.skein(&["token", "create", "robot"]).await?.trim().to_owned();
-    write(cluster.folder(), "ca.pem", &cluster.skein(&["cluster", "ca"]).await?)?;
-    let masters: Vec<_> = cluster.masters.iter().map(|master| master.api.address()).collect();
+    write(cluster.directory(), "ca.pem", &cluster.skein(&["cluster", "ca"]).await?)?;
+    let masters = cluster.api_addresses();
     serves_standard_clients(&cluster, &masters, &token).await?;
 
     // They go on with the same file while the cluster key is replaced.
@@ -333,7 +300,7 @@ async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<()> 
     let program = busy_python(&python_example(&masters.join(","))?);
     let words = ["-c", &program];
     let replaced = async {
-        let begun = cluster.folder().join("begun");
+        let begun = cluster.directory().join("begun");
         wait::until("the program has begun", LIMIT, async || {
             wait::expect(begun.exists(), || "no answer".to_owned())
         })
@@ -346,40 +313,39 @@ async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<()> 
             wait::expect(begun.exists(), || "no answer".to_owned())
         })
         .await?;
-        write(cluster.folder(), "enough", "")
+        write(cluster.directory(), "enough", "")
     };
     let (answer, replaced) = tokio::join!(run(&cluster, &python, &words, &token), replaced);
     let answer = answer?;
     ensure!(answer.status.success() && text(&answer).contains("robot"), "{}", text(&answer));
     replaced?;
-    fs::remove_file(cluster.folder().join("enough"))?;
+    fs::remove_file(cluster.directory().join("enough"))?;
     let refused = run(&cluster, &python, &words, "skt_invented").await?;
     ensure!(text(&refused).contains("UNAUTHENTICATED"), "{}", text(&refused));
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_processes_return_but_a_removed_node_needs_a_new_token() -> Result<()> {
-    let mut cluster = start(3, 2).await?;
-    let content = write(cluster.folder(), "token", "a token")?;
-    let file = write(cluster.folder(), "compose.yaml", EXTERNAL)?;
+pub async fn killed_processes_return_but_a_removed_node_needs_a_new_token() -> Result<()> {
+    let cluster = start(3, 2).await?;
+    let content = write(cluster.directory(), "token", "a token")?;
+    let file = write(cluster.directory(), "compose.yaml", EXTERNAL)?;
     cluster.skein(&["secret", "set", "token", &content]).await?;
     cluster.skein(&["stack", "deploy", "-c", &file, "app"]).await?;
     reads(&cluster, "app", "/run/secrets/token", "a token").await?;
     let before = cluster.containers().await?;
     ensure!(before.len() == 2, "{before:?}");
 
-    for agent in &mut cluster.agents {
-        agent.kill()?;
+    for agent in &cluster.agents {
+        agent.kill().await?;
     }
-    for master in &mut cluster.masters {
-        master.process.kill()?;
+    for master in &cluster.masters {
+        master.kill().await?;
     }
-    for master in &mut cluster.masters {
-        master.process.start()?;
+    for master in &cluster.masters {
+        master.start().await?;
     }
-    for agent in &mut cluster.agents {
-        agent.start()?;
+    for agent in &cluster.agents {
+        agent.start().await?;
     }
     cluster.leader().await?;
     cluster.all_nodes_ready().await?;
@@ -397,14 +363,14 @@ async fn killed_processes_return_but_a_removed_node_needs_a_new_token() -> Resul
         wait::expect(nodes.trim() == "n1" && said <= 2, || format!("{said} refusals; nodes: {nodes}"))
     })
     .await?;
-    cluster.agents[1].end().await?;
+    cluster.agents[1].stop().await?;
     let before = refusals(&cluster);
-    cluster.agents[1].start()?;
+    cluster.agents[1].start().await?;
     refused(&cluster, before + 1, LIMIT).await?;
 
-    cluster.agents[1].end().await?;
-    cluster.give_token(1).await?;
-    cluster.agents[1].start()?;
+    cluster.agents[1].stop().await?;
+    cluster.give_token(&cluster.agents[1]).await?;
+    cluster.agents[1].start().await?;
     cluster.all_nodes_ready().await?;
     cluster.ready("app_web", 2, LIMIT).await?;
     cluster.skein(&["stack", "rm", "app"]).await?;

@@ -8,8 +8,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Flags, show_instances},
+    deployment::{Deployment, Options},
     http,
+    status::show_instances,
     traffic::{Shape, Traffic},
     wait, warnings,
     watch::{Watcher, is_ready},
@@ -32,16 +33,15 @@ async fn runs(cluster: &Deployment, service: &str, image: &str, nodes: &[&str]) 
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Flags::default()).await?;
+pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &Options::default()).await?;
     let nodes = ["n1", "n2", "n3"];
     let first = cluster.example("shop/compose.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &first, "shop"]).await?;
     for (service, _) in SERVICES {
         runs(&cluster, service, "skein-sample:v1", &nodes).await?;
     }
-    let edges: Vec<String> = cluster.ingresses()?.iter().map(|address| format!("{address}:8080")).collect();
+    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:8080")).collect();
     for edge in &edges {
         wait::until("every node serves the published port", LIMIT, async || {
             http::get(edge, "/").await.map_err(|error| format!("{error:#}"))

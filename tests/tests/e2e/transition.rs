@@ -4,14 +4,16 @@
 //! Invariant tested: no call and no request fails, and no container is touched.
 //! Deliberately not here: the calls of each step (`master/tests/cluster`).
 
-use std::{fs, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::PortSpec;
 use skein_tests::{
     client::{Client, reason},
-    deployment::{Deployment, Flags},
-    http, process,
+    deployment::{Deployment, Options},
+    http,
+    machines::{SHARED, Unit},
+    process,
     spec::service,
     traffic::{Shape, Traffic},
     wait, warnings,
@@ -29,7 +31,7 @@ async fn serve(cluster: &Deployment) -> Result<Traffic> {
     spec.ports.push(PortSpec { container_port: 8080, published_port: PORT.into(), ..PortSpec::default() });
     cluster.client.apply(spec).await?;
     cluster.ready("web", 2, LIMIT).await?;
-    let edges: Vec<_> = cluster.ingresses()?.iter().map(|address| format!("{address}:{PORT}")).collect();
+    let edges: Vec<_> = cluster.ingresses().iter().map(|address| format!("{address}:{PORT}")).collect();
     for edge in &edges {
         wait::until("every node serves the published port", LIMIT, async || {
             http::get(edge, "/").await.map(drop).map_err(|error| format!("{error:#}"))
@@ -40,19 +42,11 @@ async fn serve(cluster: &Deployment) -> Result<Traffic> {
 }
 
 /// Copies the cluster key to a master, and restarts it, as the manual says.
-async fn give_key(cluster: &mut Deployment, index: usize) -> Result<()> {
-    let folder = cluster.folder().to_owned();
-    let master = &mut cluster.masters[index];
-    let name = master.process.name().to_owned();
-    fs::copy(folder.join(KEY), folder.join(&name).join(KEY))?;
-    let socket = folder.join(format!("{name}.sock"));
-    let socket = socket.to_str().context("a path in UTF-8")?;
-    master.process.set_variable("SKEIN_MASTER_SOCKET", socket);
-    let ended = master.process.end().await?;
-    ensure!(ended.success(), "{name} ended with {ended}");
-    master.process.start()?;
-    master.access = format!("unix:{socket}");
-    let client = Client::new([&master.access]);
+async fn give_key(master: &Unit) -> Result<()> {
+    master.machine.run(&format!("install -o skein -m 600 {SHARED}/{KEY} /var/lib/skein/master/")).await?;
+    master.stop().await?;
+    master.start().await?;
+    let client = Client::new([master.socket()]);
     wait::until("the master follows or leads", LIMIT, async || {
         let status = client.status(0).await.map_err(|status| status.to_string())?;
         wait::expect(!status.leader.is_empty(), || format!("{status:?}"))
@@ -67,20 +61,19 @@ async fn stop(writer: Writer) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_secured_and_gets_another_key_under_traffic() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &Flags::default()).await?;
+pub async fn a_cluster_is_secured_and_gets_another_key_under_traffic() -> Result<()> {
+    let mut cluster = Deployment::start(3, 2, &Options::default()).await?;
     let plain = cluster.client.clone();
     let traffic = serve(&cluster).await?;
     let containers = cluster.containers().await?;
     let writer = Writer::start(plain.clone(), "plain");
 
-    let made = process::run("skein-master", &["new-key", KEY], &[], cluster.folder()).await?;
+    let made = process::run("skein-master", &["new-key", KEY], &[], cluster.directory()).await?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    for index in 0..cluster.masters.len() {
-        give_key(&mut cluster, index).await?;
+    for master in &cluster.masters {
+        give_key(master).await?;
     }
-    cluster.client = Arc::new(Client::new(cluster.masters.iter().map(|master| &master.access)));
+    cluster.use_sockets();
     cluster.log_in("anna", &["--role", "operator"]).await?;
     stop(writer).await?;
 

@@ -6,7 +6,8 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Flags},
+    deployment::{Deployment, Options},
+    machines::SHARED,
     wait, warnings,
 };
 
@@ -33,7 +34,7 @@ volumes:
 
 /// Writes a file into the volume, as a user would.
 async fn write(cluster: &Deployment, text: &str) -> Result<()> {
-    fs::write(cluster.folder().join("note"), text)?;
+    fs::write(cluster.directory().join("note"), text)?;
     cluster.skein(&["cp", "note", "shop_db.1:/data/note"]).await.map(drop)
 }
 
@@ -62,7 +63,7 @@ async fn copy_and_read(cluster: &Deployment, other: &str) -> Result<()> {
     );
     let copied = cluster.skein(&[&copy[..], &["--while-used"]].concat()).await?;
     ensure!(copied.contains(&format!("copied to shop_copy on {other}")), "{copied}");
-    fs::write(cluster.folder().join("reader.yaml"), READER.replace("NODE", other))?;
+    fs::write(cluster.directory().join("reader.yaml"), READER.replace("NODE", other))?;
     cluster.skein(&["stack", "deploy", "-c", "reader.yaml", "copy"]).await?;
     replica_reads(cluster, "copy_reader.1", "one").await?;
     cluster.skein(&["stack", "rm", "copy"]).await?;
@@ -72,16 +73,15 @@ async fn copy_and_read(cluster: &Deployment, other: &str) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &Flags { secured: true, ..Flags::default() }).await?;
-    let folder = cluster.folder().to_owned();
+pub async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &Options { secured: true, ..Options::default() }).await?;
+    let folder = cluster.directory().to_owned();
     fs::write(folder.join("compose.yaml"), COMPOSE)?;
     fs::write(folder.join("password"), "a password of the backups\n")?;
     fs::create_dir(folder.join("backups"))?;
     cluster.skein(&["stack", "deploy", "-c", "compose.yaml", "shop"]).await?;
     cluster.skein(&["secret", "set", "volume-backup-password", "./password"]).await?;
-    let location = format!("volume_backups.location={}", folder.join("backups").display());
+    let location = format!("volume_backups.location={SHARED}/backups");
     cluster.skein(&["cluster", "config", "--set", &location]).await?;
 
     write(&cluster, "one").await?;
@@ -95,11 +95,7 @@ async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
     let old = placed.first().context("an instance")?.node_name.clone();
     copy_and_read(&cluster, if old == "n1" { "n2" } else { "n1" }).await?;
     let lost = usize::from(old == "n2");
-    cluster.agents[lost].kill()?;
-    // Both nodes share one engine, and with it the names of volumes.
-    for container in cluster.containers().await? {
-        cluster.docker.kill(&container.id).await?;
-    }
+    cluster.agents[lost].machine.power_off().await?;
     let other = if old == "n1" { "n2" } else { "n1" };
     cluster.skein(&["volume", "restore", "shop_db.1", "--to", other]).await?;
     reads(&cluster, "one").await?;
@@ -107,7 +103,7 @@ async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
     ensure!(placed.iter().all(|one| one.node_name == other), "{placed:?}");
 
     // The old node keeps its copy, and removes its container.
-    cluster.agents[lost].start()?;
+    cluster.agents[lost].machine.boot().await?;
     cluster.all_nodes_ready().await?;
     let volumes = cluster.skein(&["volume", "ls"]).await?;
     ensure!(volumes.matches("shop_data").count() >= 2, "{volumes}");

@@ -13,7 +13,7 @@ use skein_proto::v1::{
     instance_service_client::InstanceServiceClient,
 };
 use skein_tests::{
-    client::reason, cluster::Cluster, deployment::show_instances, spec::service, wait, watch::is_ready,
+    client::reason, cluster::Cluster, spec::service, status::show_instances, wait, watch::is_ready,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

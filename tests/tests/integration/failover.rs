@@ -16,8 +16,8 @@ use skein_proto::v1::{
 use skein_tests::{
     client::reason,
     cluster::Cluster,
-    deployment::show_instances,
     spec::service,
+    status::show_instances,
     wait,
     watch::{HistoryEntry, Watcher},
 };

@@ -11,7 +11,6 @@ mod clients;
 mod exec;
 mod failover;
 mod jobs;
-mod manual;
 mod nodes;
 mod programs;
 mod rebalance;

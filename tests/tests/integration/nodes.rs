@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{self, Liveness, agent_service_client::AgentServiceClient, session_request::Message};
 use skein_tests::{
     cluster::{Cluster, NODE_DOWN_AFTER},
-    deployment::{show_instances, show_nodes},
     spec::service,
+    status::{show_instances, show_nodes},
     wait,
     watch::is_ready,
 };

@@ -5,6 +5,7 @@
 
 use std::{
     fs,
+    os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -12,6 +13,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     client::Client,
+    log,
     ports::Port,
     process::{self, Process},
     spec::service,
@@ -128,6 +130,52 @@ async fn a_master_asked_to_end_ends_well() -> Result<()> {
     .await?;
     let status = master.end().await?;
     ensure!(status.success(), "{status}: {}", master.tail());
-    ensure!(master.complaints(&[]).is_empty(), "{:?}", master.complaints(&[]));
+    ensure!(log::complaints(&master.output(), &[]).is_empty(), "{}", master.output());
+    Ok(())
+}
+
+/// A few huge pages are a third of the memory of an idle master.
+#[tokio::test]
+async fn a_master_uses_no_huge_pages() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (api, cluster) = (Port::reserve()?, Port::reserve()?);
+    let mut master = lone(folder.path(), &api, &cluster)?;
+    master.start()?;
+    Client::new([api.address()]).apply(service("web").replicas(0)).await?;
+    let pid = master.pid().context("the master runs")?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    ensure!(status.contains("THP_enabled:\t0"), "the kernel may give it huge pages");
+    // The kernel marks with `hg` the memory for which a process has requested huge pages.
+    let mappings = fs::read_to_string(format!("/proc/{pid}/smaps"))?;
+    let mut flags = mappings.lines().filter_map(|line| line.strip_prefix("VmFlags:"));
+    ensure!(!flags.any(|flags| flags.contains(" hg")), "its allocator requests huge pages");
+    Ok(())
+}
+
+/// Not on a test machine: the packaged unit has no writable working directory, so it would pass there in any case.
+#[tokio::test]
+async fn a_locked_master_leaves_no_core_dump() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (api, cluster, directory) = (Port::reserve()?, Port::reserve()?, folder.path().display());
+    let arguments = format!(
+        "run --new --name m1 --data-dir {directory}/m1 --socket {directory}/m1.sock \
+         --api-address {api} --cluster-address {cluster}"
+    );
+    let arguments = arguments.split(' ').map(str::to_owned).collect();
+    let mut master = Process::new("m1", "skein-master", arguments, folder.path())?;
+    master.start()?;
+    let socket = format!("unix:{directory}/m1.sock");
+    Client::new([&socket]).apply(service("web").replicas(0)).await?;
+    let lock =
+        process::run("skein", &["cluster", "lock"], &[("SKEIN_MASTERS", &socket)], folder.path()).await?;
+    ensure!(lock.status.success(), "{}", String::from_utf8_lossy(&lock.stderr));
+    wait::until("the key is locked", LIMIT, async || {
+        let text =
+            fs::read_to_string(folder.path().join("m1/cluster.key")).map_err(|error| error.to_string())?;
+        wait::expect(text.contains("LOCKED"), || "it is in plain text".to_owned())
+    })
+    .await?;
+    let status = master.crash().await?;
+    ensure!(status.signal().is_some() && !status.core_dumped(), "{status}");
     Ok(())
 }

@@ -12,7 +12,7 @@ fn a_bucket_is_as_good_as_a_folder() {
     fill(&site.path("data"));
     fs::create_dir(site.path("buckets")).unwrap();
     fs::create_dir(site.path("buckets/shop")).unwrap();
-    let endpoint = s3_server::start(&site.path("buckets"));
+    let endpoint = s3_server::start(&site.path("buckets"), "127.0.0.1");
     let repository = |secret: &str| Repository {
         location: "s3://shop/volumes".to_owned(),
         password: "secret".to_owned(),

@@ -1,7 +1,6 @@
 //! An S3 server in the process of a test, which accepts the key `id` with the secret `secret`.
 //!
-//! Invariant: it listens only on this machine.
-//! Deliberately not here: any dependency on this crate, because `tests/tests/e2e` also includes this file.
+//! It does not depend on this crate, because `tests/tests/e2e` also includes this file.
 
 use std::{net::TcpListener as StdListener, path::Path, thread};
 
@@ -11,12 +10,13 @@ use s3s::{auth::SimpleAuth, service::S3ServiceBuilder};
 use s3s_fs::FileSystem;
 use tokio::net::TcpListener;
 
-/// Starts a server for the buckets in this folder, which runs until the test process ends. Returns its URL.
-pub(crate) fn start(folder: &Path) -> String {
+/// Starts a server for the buckets in this directory on an IP address, and returns its URL. It runs until the test
+/// process exits.
+pub(crate) fn start(folder: &Path, address: &str) -> String {
     let mut builder = S3ServiceBuilder::new(FileSystem::new(folder).unwrap());
     builder.set_auth(SimpleAuth::from_single("id", "secret"));
     let service = builder.build();
-    let listener = StdListener::bind("127.0.0.1:0").unwrap();
+    let listener = StdListener::bind((address, 0)).unwrap();
     listener.set_nonblocking(true).unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {

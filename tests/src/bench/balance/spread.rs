@@ -16,7 +16,7 @@ use crate::{
         Plan,
         figure::{Figure, Table, Target, Unit},
     },
-    deployment::{Deployment, Flags},
+    deployment::Deployment,
     spec,
 };
 
@@ -28,10 +28,10 @@ const CHANGES: usize = 40;
 /// # Errors
 /// When the cluster does not reach the desired state.
 pub async fn measure(plan: &Plan) -> Result<Table> {
-    let skein = Deployment::start(3, 0, &Flags::default()).await?;
+    let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
     let (applied, mut heard) = mpsc::unbounded_channel();
     let flock = Flock {
-        masters: skein.masters.iter().map(|master| master.api.address()).collect(),
+        masters: skein.api_addresses(),
         agents: AGENTS,
         first: 0,
         cpu_millis: 64_000,
@@ -61,7 +61,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     table.add("scale asked for → applied by an agent, p99", p99, None, Some(Target::AtMost(200.0)));
     table.add("scale asked for → applied by all agents", all, None, None);
     agents.abort();
-    skein.abandon();
+    skein.machines.passed();
     Ok(table)
 }
 

@@ -6,7 +6,10 @@
 use std::process::ExitCode;
 
 use clap::{Args, ValueEnum as _};
-use skein_tests::bench::{Bench, Plan};
+use skein_tests::{
+    bench::{Bench, Plan},
+    machines,
+};
 
 #[derive(Debug, Args)]
 pub struct Arguments {
@@ -26,8 +29,7 @@ pub struct Arguments {
     kills: Option<usize>,
 }
 
-#[tokio::main]
-pub async fn run(arguments: &Arguments) -> ExitCode {
+pub fn run(arguments: &Arguments) -> ExitCode {
     let mut plan = if arguments.quick { Plan::QUICK } else { Plan::FULL };
     plan.rounds = arguments.rounds.unwrap_or(plan.rounds).max(1);
     plan.kills = arguments.kills.unwrap_or(plan.kills).max(1);
@@ -39,7 +41,7 @@ pub async fn run(arguments: &Arguments) -> ExitCode {
     let mut failed = false;
     for bench in benches {
         eprintln!("measuring {bench:?} ...");
-        match bench.measure(&plan).await {
+        match machines::isolated(async || bench.measure(&plan).await) {
             Ok(tables) => tables.iter().for_each(|table| print!("{table}")),
             Err(error) => {
                 failed = true;

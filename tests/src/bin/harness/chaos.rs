@@ -1,17 +1,15 @@
 //! Breaks the processes and the network of three masters, and prints what their clients lost: `make chaos`.
 //!
-//! Invariant: the exit code is 0 only if no promise was broken. The network of the machine is not changed: this program
-//! starts itself again in a network of its own.
-//! Deliberately not here: the faults and the checks (`skein_tests::chaos`).
+//! The exit code is 0 only if no promise was broken. See `skein_tests::chaos` for the faults and the checks.
 
-use std::{
-    process::{Command, ExitCode},
-    time::Instant,
-};
+use std::{process::ExitCode, time::Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::{Args, ValueEnum as _};
-use skein_tests::chaos::{self, Case, network};
+use skein_tests::{
+    chaos::{self, Case},
+    machines,
+};
 
 #[derive(Debug, Args)]
 pub struct Arguments {
@@ -23,14 +21,10 @@ pub struct Arguments {
     /// The first of these seeds.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// This process is in a network of its own.
-    #[arg(long, hide = true)]
-    inside: bool,
 }
 
 pub fn run(arguments: &Arguments) -> ExitCode {
-    let ended = if arguments.inside { break_everything(arguments) } else { start_inside() };
-    match ended {
+    match machines::isolated(async || break_everything(arguments).await) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -40,21 +34,6 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Runs this program again in a new network.
-fn start_inside() -> Result<bool> {
-    let network = network::create_own()?;
-    let ended = Command::new("nsenter")
-        .args(network::inside(&network))
-        .arg(std::env::current_exe()?)
-        .args(std::env::args_os().skip(1))
-        .arg("--inside")
-        .status()
-        .context("start nsenter");
-    network::delete_own(&network)?;
-    Ok(ended?.success())
-}
-
-#[tokio::main]
 async fn break_everything(arguments: &Arguments) -> Result<bool> {
     let cases = if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases };
     println!("| case             | seeds |   writes |    reads |  longest | violations |");

@@ -7,7 +7,10 @@
 use std::{process::ExitCode, time::Duration};
 
 use clap::Args;
-use skein_tests::soak::{self, Plan};
+use skein_tests::{
+    machines,
+    soak::{self, Plan},
+};
 
 #[derive(Debug, Args)]
 pub struct Arguments {
@@ -23,14 +26,13 @@ pub struct Arguments {
     agents: usize,
 }
 
-#[tokio::main]
-pub async fn run(arguments: &Arguments) -> ExitCode {
+pub fn run(arguments: &Arguments) -> ExitCode {
     let Ok(time) = Duration::try_from_secs_f64(arguments.minutes * 60.0) else {
         eprintln!("soak: --minutes {}: a positive number, please", arguments.minutes);
         return ExitCode::from(64);
     };
     let plan = Plan { time, seed: arguments.seed, masters: arguments.masters, agents: arguments.agents };
-    match Box::pin(soak::run(&plan)).await {
+    match machines::isolated(async || soak::run(&plan).await) {
         Ok(report) => {
             println!("{report}");
             if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

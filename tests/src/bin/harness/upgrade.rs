@@ -6,7 +6,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
-use skein_tests::upgrade;
+use skein_tests::{machines, upgrade};
 
 #[derive(Debug, Args)]
 pub struct Arguments {
@@ -14,9 +14,8 @@ pub struct Arguments {
     earlier: PathBuf,
 }
 
-#[tokio::main]
-pub async fn run(arguments: &Arguments) -> ExitCode {
-    match Box::pin(upgrade::run(&arguments.earlier)).await {
+pub fn run(arguments: &Arguments) -> ExitCode {
+    match machines::isolated(async || upgrade::run(&arguments.earlier).await) {
         Ok(report) => {
             println!("{report}");
             if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -1,0 +1,100 @@
+//! Follows `docs/rebuild.md` and `docs/volume-backups.md`: all machines are lost, with their containers and volumes. Only
+//! a backup of the cluster, its key and the backups of the volumes are left.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use skein_tests::{
+    machines::{Machine, Machines, form, join},
+    manual::Page,
+    wait,
+};
+
+use super::{LIMIT, ready};
+
+const STEPS: &str = "Steps";
+const COMPOSE: &str = "services:
+  db:
+    image: skein-sample:v1
+    stop_grace_period: 1s
+    volumes: ['data:/data']
+  web:
+    image: skein-sample:v1
+    stop_grace_period: 1s
+volumes:
+  data:
+";
+
+/// Writes a file into the volume, as a user would.
+async fn write(master: &Machine, text: &str) -> Result<()> {
+    fs::write(master.path("note"), text)?;
+    master.run("skein cp note shop_db.1:/data/note").await.map(drop)
+}
+
+/// Waits until the replica runs and its volume has this text.
+async fn reads(master: &Machine, text: &str) -> Result<()> {
+    wait::until(&format!("the volume has {text:?}"), LIMIT, async || {
+        let cat = master.run("skein exec shop_db.1 -- /skein-sample cat /data/note").await;
+        let found = cat.map_err(|error| format!("{error:#}"))?;
+        wait::expect(found == text, || found.clone())
+    })
+    .await
+}
+
+/// Follows the page about volumes up to the loss of a node.
+async fn back_up_volumes(page: &mut Page, master: &Machine) -> Result<()> {
+    page.follow("Choose a place", master).await?;
+    fs::write(master.path("compose.yaml"), COMPOSE)?;
+    master.run("skein stack deploy -c compose.yaml shop").await?;
+    write(master, "one").await?;
+    let listed = page.follow("Back up now", master).await?;
+    ensure!(listed.contains("shop_data"), "{listed}");
+    write(master, "two").await?;
+    let backups = master.run("skein volume backups shop_db.1 -o json").await?;
+    let backups: serde_json::Value = serde_json::from_str(&backups)?;
+    let text = |key: &str| backups[0][key].as_str().with_context(|| backups.to_string());
+    page.replace("4f1c2a9b", text("id")?);
+    page.replace("2026-01-31T12:00:00Z", text("createdAt")?);
+    page.follow("Restore", master).await?;
+    reads(master, "one").await?;
+    page.follow("Copy a volume", master).await?;
+    reads(master, "one").await
+}
+
+pub async fn a_cluster_is_rebuilt_from_nothing_but_backups() -> Result<()> {
+    let machines = Machines::new()?;
+    let (master, lost) = tokio::try_join!(machines.add("m1", 1), machines.add("n1", 11))?;
+    let old = &master;
+    form(&[old]).await?;
+    join(&lost, old).await?;
+    old.run("mkdir /mnt/backup").await?;
+    let mut volumes = Page::open("volume-backups.md")?;
+    back_up_volumes(&mut volumes, old).await?;
+    old.run("skein backup save cluster.backup").await?;
+
+    old.run("cp cluster.backup /var/lib/skein/master/cluster.key /mnt/").await?;
+    tokio::try_join!(old.wipe(), lost.wipe())?;
+
+    let (new, node) = tokio::try_join!(machines.add("m1-new", 2), machines.add("n3", 13))?;
+    new.master().set("name", "m1")?;
+    new.run("cp /mnt/cluster.backup /mnt/cluster.key .").await?;
+    let mut page = Page::open("rebuild.md")?;
+    // The page says to add this on a machine with another address.
+    let restore = Page::section("backup.md", "Restore")?.next("Restore")?;
+    restore
+        .replace("--cluster-key-file", "--cluster-address 10.0.0.2:7071 --cluster-key-file")
+        .run(&new)
+        .await?;
+    let told = page.follow(STEPS, &new).await?;
+    ensure!(told.contains("shop_data of shop_db.1"), "{told}");
+    join(&node, &new).await?;
+    volumes.follow("When a node is lost", &new).await?;
+    page.follow(STEPS, &new).await?;
+    ready(&new, "shop_web", 1).await?;
+    reads(&new, "one").await?;
+    volumes.finish()?;
+    page.finish()?;
+
+    machines.passed();
+    Ok(())
+}
