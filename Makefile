@@ -65,7 +65,7 @@ bench: setup ## Run the benchmarks (release build) beside Debian's etcd, HAProxy
 	@tests/bench.sh $(ARGS)
 
 .PHONY: backtest
-backtest: ## Replay time series through the autoscaler and the alerts, update docs/ (ARGS=FOLDER)
+backtest: ## Replay time series through the autoscaler and the alerts, update docs/ (ARGS=DIR)
 	@tests/backtest.sh $(ARGS)
 
 .PHONY: soak

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds packages from compiled binaries.
 #
-#   packaging/build.sh deb  FOLDER_OF_BINARIES OUTPUT_FOLDER    a Debian package
-#   packaging/build.sh dist FOLDER_OF_BINARIES OUTPUT_FOLDER    a tarball with an install script
+#   packaging/build.sh deb  BINARY_DIR OUTPUT_DIR    a Debian package
+#   packaging/build.sh dist BINARY_DIR OUTPUT_DIR    a tarball with an install script
 #
 # Prints the path of what it has built. The same commit and binaries give the same bytes.
 #

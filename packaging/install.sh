@@ -19,7 +19,7 @@ die() { echo "install.sh: $*" >&2; exit 1; }
 
 has_systemd() { [ -z "$root" ] && [ -d /run/systemd/system ]; }
 
-[ -n "$root" ] || [ "$(id -u)" = 0 ] || die "run it as root, or with DESTDIR=FOLDER"
+[ -n "$root" ] || [ "$(id -u)" = 0 ] || die "run it as root, or with DESTDIR=DIR"
 
 if [ "${1:-}" = --uninstall ]; then
     if has_systemd; then

@@ -2,7 +2,7 @@
 # Replays demand series through the autoscaler, beside simple scalers and an oracle: docs/backtest.md and its charts. And
 # through rules of alerts, where somebody has labelled what was wrong: the table of docs/alert-accuracy.md.
 #
-#   make backtest ARGS=FOLDER      FOLDER holds the series that docs/backtest/cases.csv names; those that are missing are
+#   make backtest ARGS=DIR      DIR holds the series that docs/backtest/cases.csv names; those that are missing are
 #                                  named and left out. Where to get them: docs/backtest.md. Labels are a *windows*.json.
 #
 # A line of cases.csv: file of the series, demand that an instance serves at 100 %, target in percent of it, minutes from
@@ -10,7 +10,7 @@
 
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
-folder="${1:?which folder holds the series? make backtest ARGS=FOLDER}"
+folder="${1:?which folder holds the series? make backtest ARGS=DIR}"
 cd "$root"
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 docs=docs/backtest

@@ -1883,7 +1883,7 @@ pub struct ClusterConfig {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeBackupConfig {
-    /// An absolute folder that all nodes share, or s3://BUCKET/FOLDER; empty = volumes cannot be backed up.
+    /// An absolute folder that all nodes share, or s3://BUCKET/PREFIX; empty = volumes cannot be backed up.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
     /// Name of the secret with the password that encrypts them; default volume-backup-password.
@@ -4957,7 +4957,7 @@ pub mod volume_task {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeRepository {
-    /// An absolute folder that all nodes share, or s3://BUCKET/FOLDER.
+    /// An absolute folder that all nodes share, or s3://BUCKET/PREFIX.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
     /// Encrypts the repository. It is created with this password if it does not exist.
@@ -12422,7 +12422,7 @@ pub struct ListBackupsResponse {
     /// The master that answers.
     #[prost(string, tag = "2")]
     pub master: ::prost::alloc::string::String,
-    /// Its folder, or s3://BUCKET/FOLDER; empty = it makes no backups by schedule.
+    /// Its folder, or s3://BUCKET/PREFIX; empty = it makes no backups by schedule.
     #[prost(string, tag = "3")]
     pub folder: ::prost::alloc::string::String,
     /// Why the last backup by schedule failed; empty = it did not.

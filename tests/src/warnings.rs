@@ -5,6 +5,8 @@
 
 /// From masters whose peers are killed, or stopped one by one as at the end of every test.
 pub const STOPPED_MASTERS: &[&str] = &["master unreachable", "cannot hand over leadership"];
+/// From a master that starts before its peers.
+pub const FORMING: &[&str] = &["waiting for all initial masters to respond"];
 /// From masters that run longer than their agents.
 pub const SILENT_NODES: &[&str] = &["too many nodes are unresponsive"];
 /// From a leader that loses its majority.

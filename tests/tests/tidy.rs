@@ -1,7 +1,7 @@
 //! Checks the house rules that a compiler does not check: file headers and names, dependencies of the pure cores,
 //! crates that only certain paths may use, no sleeping in tests, and no private paths in texts. Each rule collects all
-//! violations, so that one run shows them all. `tidy/documents.rs` has the rules for Markdown, and `tidy/modules.rs`
-//! the rule against import cycles.
+//! violations, so that one run shows them all. `tidy/documents.rs` has the rules for Markdown, `tidy/modules.rs`
+//! the rule against import cycles, and `tidy/vocabulary.rs` the words that users should not read.
 //! Deliberately absent: formatting and lints (rustfmt, clippy) and licences (cargo-deny).
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
@@ -10,6 +10,8 @@
 mod documents;
 #[path = "tidy/modules.rs"]
 mod modules;
+#[path = "tidy/vocabulary.rs"]
+mod vocabulary;
 
 use std::fs;
 use std::path::Path;

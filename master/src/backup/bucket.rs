@@ -83,7 +83,7 @@ impl fmt::Display for BucketFolder {
 }
 
 impl BucketFolder {
-    /// `url`: `s3://BUCKET/FOLDER`.
+    /// `url`: `s3://BUCKET/PREFIX`.
     ///
     /// # Errors
     /// Lists what is wrong with the settings, each with its name.

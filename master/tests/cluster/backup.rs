@@ -128,7 +128,7 @@ async fn a_cluster_is_restored_from_nothing_with_the_commands_of_the_manual() {
     secrets.set_secret(secret.clone()).await.unwrap();
     let before = master.store().snapshot();
 
-    let save = commands("Save one now");
+    let save = commands("Take a backup manually");
     assert_eq!(save.len(), 2);
     for command in save {
         machine.run(&command).await;
