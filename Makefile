@@ -36,21 +36,24 @@ release: ## Build optimised and stripped binaries (target/release)
 deb: release ## Build a Debian package (target/packages)
 	@packaging/build.sh deb $(TARGET)/release $(TARGET)/packages
 
-# `cargo rustc` passes the flag to the programs only, so their libraries are those of `make release`.
+# `cargo rustc` passes the flag to the binaries only, so they share their libraries.
 .PHONY: dist
-dist: ## Build a tarball of static binaries with an install script (target/packages)
+dist: ## Build a tarball of static, fully optimized binaries with an install script (target/packages)
 	for program in skein-master:skein-master skein-agent:skein-agent skein-volumes:skein-volumes skein-cli:skein; do \
-	    $(CARGO) rustc $(LOCKED) --release -p $${program%:*} --bin $${program#*:} -- -C target-feature=+crt-static; \
+	    $(CARGO) rustc $(LOCKED) --profile dist -p $${program%:*} --bin $${program#*:} -- -C target-feature=+crt-static; \
 	done
-	@packaging/build.sh dist $(TARGET)/release $(TARGET)/packages
+	@packaging/build.sh dist $(TARGET)/dist $(TARGET)/packages
 
 .PHONY: test
-test: setup build ## Run every test: unit, property, simulation, integration, end-to-end
-	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
-	    set -x; $(CARGO) nextest run --workspace $(LOCKED) $${CI:+--profile ci} $(ARGS); \
-	else \
-	    set -x; $(CARGO) test --workspace $(LOCKED) --bins --lib --tests $(ARGS) -- --test-threads 2; \
-	fi
+test: setup build ## Run the tests of every feature; those on separate machines need root
+	@tests/run.sh $(ARGS)
+
+.PHONY: test-all
+test-all: setup build ## Also run the slow repetitions: all chaos cases, the current Docker, upgrades from all releases
+	@tests/setup.sh current-docker
+	SKEIN_TEST_ALL=1 tests/run.sh
+	SKEIN_TEST_DOCKER=current tests/run.sh --e2e
+	tests/upgrade.sh 29bc962a 88313af
 
 .PHONY: demo
 demo: ## Start a cluster with a sample service, break parts of it, check the result; leaves it running
@@ -61,7 +64,7 @@ demo-down: ## Remove the demo completely
 	@tests/demo/down.sh
 
 .PHONY: bench
-bench: setup ## Run the benchmarks (release build) beside Debian's etcd, HAProxy and nginx
+bench: setup ## Run the benchmarks (release build) beside Debian's etcd, HAProxy and nginx; needs root
 	@tests/bench.sh $(ARGS)
 
 .PHONY: backtest
@@ -69,17 +72,16 @@ backtest: ## Replay time series through the autoscaler and the alerts, update do
 	@tests/backtest.sh $(ARGS)
 
 .PHONY: soak
-soak: setup build ## Kill processes at random under load for 10 minutes, then check (ARGS='--minutes 2 --seed 7')
+soak: setup build ## Kill processes at random under load for 10 minutes, then check; needs root (ARGS='--minutes 2 --seed 7')
 	@$(TARGET)/debug/harness soak $(ARGS)
 
 .PHONY: chaos
-chaos: build ## Break three masters and their network under load, then check; needs root (ARGS='kill-leader --seeds 5')
+chaos: setup build ## Break three masters and their network under load, then check; needs root (ARGS='kill-leader --seeds 5')
 	@$(TARGET)/debug/harness chaos $(ARGS)
 
 .PHONY: upgrade-test
-upgrade-test: setup ## Upgrade a cluster from the last release to this build and back, under load
-	$(CARGO) build $(LOCKED) -p skein-master -p skein-agent -p skein-tests --bins
-	@tests/upgrade.sh
+upgrade-test: setup build ## Upgrade a cluster from the last release to this build and back, under load; needs root
+	@tests/upgrade.sh $(or $(ARGS),29bc962a)
 
 .PHONY: lint
 lint: ## Check the formatting and run clippy (and cargo-deny where installed)

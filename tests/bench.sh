@@ -3,12 +3,13 @@
 #
 #   tests/bench.sh [scheduler|writes|encryption|instances|failover|hollow|scale|memory|balance|continuity]... [--quick] [--rounds N] [--kills N]
 #
-# Needs a Docker daemon (tests/setup.sh); unpacks Debian's etcd when it is compared with.
+# Needs root, because clusters run on test machines. SKEIN_BENCH_PROFILE=dist measures the binaries of `make dist`.
 
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 cd "$root"
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
+profile="${SKEIN_BENCH_PROFILE:-release}"
 
 # Names a table; all of them when none is named.
 is_named() { case " $* " in *" "[a-z]*) true ;; *) false ;; esac }
@@ -31,7 +32,7 @@ ulimit -n "$(ulimit -Hn)"
 
 packages=(-p skein-master -p skein-agent -p skein-cli -p skein-tests -p skein-hollow)
 programs=(--bin={skein-master,skein-agent,skein,harness,hollow})
-"${CARGO:-cargo}" build --quiet ${CI:+--locked} --release "${packages[@]}" "${programs[@]}"
+"${CARGO:-cargo}" build --quiet ${CI:+--locked} --profile "$profile" "${packages[@]}" "${programs[@]}"
 
 case " $* " in
     *" writes "*) tests/setup.sh etcd ;;
@@ -46,4 +47,4 @@ case " $* " in
     *) tests/setup.sh rivals ;;
 esac
 
-PATH="$target/tools/usr/bin:$PATH" exec "$target/release/harness" bench "$@"
+PATH="$target/tools/usr/bin:$PATH" exec "$target/$profile/harness" bench "$@"

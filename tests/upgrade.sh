@@ -1,31 +1,34 @@
 #!/usr/bin/env bash
-# Upgrades a cluster from the last release to this build and back, under load: make upgrade-test
+# Upgrades a cluster from each of these releases to this build and back, under load: make upgrade-test
 #
-# Builds the last release in a git worktree, once. `make upgrade-test` builds this one. Needs a Docker
-# daemon (tests/setup.sh).
+#   tests/upgrade.sh RELEASE...     a commit, which is built once, or a directory with the binaries of a release
 #
-# Read from the environment:
-#   SKEIN_EARLIER            folder with the programs of the earlier version, which is then not built
-#   CARGO_TARGET_DIR         where everything is compiled (target)
+# SKEIN_EARLIER in the environment takes the place of the arguments.
 
 set -euo pipefail
-# The last release.
-release=88313af
-
-root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
-cd "$root"
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
-earlier="${SKEIN_EARLIER:-}"
 
-if [ -z "$earlier" ]; then
-    source="$target/upgrade/$release"
-    # `--force`: the folder may have been deleted, and git still remember it.
-    [ -e "$source" ] || git worktree add --quiet --force --detach "$source" "$release"
-    (
-        cd "$source"
-        CARGO_TARGET_DIR="$target/upgrade/target" \
-            "${CARGO:-cargo}" build --quiet --locked -p skein-master -p skein-agent --bins
-    )
-    earlier="$target/upgrade/target/debug"
-fi
-exec "$target/debug/harness" upgrade "$earlier"
+# build COMMIT DIRECTORY: the directory exists only once it is complete.
+build() {
+    local source="$2.source" cache="$target/upgrade/cache"
+    echo "building the release $1"
+    rm -rf "$source" && mkdir -p "$source"/binaries
+    # With the current time, so that Cargo does not take the crates of another release from the cache.
+    git archive "$1" | tar -C "$source" --touch -x
+    (cd "$source" && CARGO_TARGET_DIR="$cache" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+        "${CARGO:-cargo}" build --quiet --locked -p skein-master -p skein-agent --bins)
+    cp "$cache"/debug/skein-{master,agent} "$source/binaries/"
+    mv "$source/binaries" "$2"
+    rm -rf "$source"
+}
+
+for release in ${SKEIN_EARLIER:-"$@"}; do
+    binaries="$release"
+    if [ ! -d "$binaries" ]; then
+        binaries="$target/upgrade/binaries-$release"
+        [ -d "$binaries" ] || build "$release" "$binaries"
+    fi
+    echo "upgrade from $release"
+    "$target/debug/harness" upgrade "$binaries"
+done

@@ -251,6 +251,18 @@ impl Deployment {
         .await
     }
 
+    /// Waits until the masters have marked this node, and no other, as down.
+    pub async fn node_down(&self, name: &str) -> Result<()> {
+        wait::until(&format!("{name} is down"), FORM_LIMIT, async || {
+            let nodes = self.client.nodes().await.map_err(|status| status.to_string())?;
+            let down = nodes.iter().filter(|node| node.liveness() == Liveness::Down);
+            let down: Vec<_> =
+                down.filter_map(|node| Some(node.description.as_ref()?.name.as_str())).collect();
+            wait::expect(down == [name], || show_nodes(&nodes))
+        })
+        .await
+    }
+
     /// Waits until a service has exactly this many Ready instances, and no others are desired.
     pub async fn ready(&self, service: &str, count: usize, limit: Duration) -> Result<Vec<Instance>> {
         status::ready(&self.client, service, count, limit).await

@@ -38,20 +38,6 @@ impl Port {
             .ok_or_else(|| anyhow!("no free port in {RANGE:?} after {TRIES} tries"))
     }
 
-    /// Reserves two ports that follow each other, and returns the first with its neighbour.
-    ///
-    /// # Errors
-    /// When there are none.
-    pub fn pair() -> Result<(Self, Self)> {
-        let mut random = rand::rng();
-        (0..TRIES)
-            .find_map(|_| {
-                let number = random.random_range(RANGE);
-                Some((Self::try_reserve(number)?, Self::try_reserve(number + 1)?))
-            })
-            .ok_or_else(|| anyhow!("no free ports in {RANGE:?} after {TRIES} tries"))
-    }
-
     fn try_reserve(number: u16) -> Option<Self> {
         let guard = UdpSocket::bind((Ipv4Addr::LOCALHOST, number)).ok()?;
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, number)).ok()?;

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(100);
+/// Long waits poll less often, because many checks start a process and tests share the CPUs.
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
 /// Checks repeatedly until the condition holds.
 ///
@@ -38,7 +40,7 @@ pub async fn until<T>(
             return Err(anyhow!("{what}: not within {limit:?}; last seen: {last}"));
         }
         tokio::time::sleep(pause.min(limit)).await; // polls: what the caller looks at
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min((start.elapsed() / 20).clamp(PAUSE, LONGEST_PAUSE));
     }
 }
 
@@ -56,7 +58,7 @@ pub async fn throughout(
         if let Err(seen) = look().await {
             return Err(anyhow!("{what}: no longer after {:?}: {seen}", start.elapsed()));
         }
-        tokio::time::sleep(LONGEST_PAUSE).await; // polls: what the caller looks at
+        tokio::time::sleep(PAUSE).await; // polls: what the caller looks at
     }
     Ok(())
 }

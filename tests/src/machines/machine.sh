@@ -102,7 +102,7 @@ prepare_system() {
     local program
     rm -rf etc/systemd/system/* usr/lib/systemd/system/{sysinit,local-fs,multi-user,timers}.target.wants \
         etc/{fstab,hostname,resolv.conf,hosts,machine-id,docker,skein} var/{lib,log}/skein var/log/journal \
-        usr/sbin/policy-rc.d root/.config/skein root/.docker
+        usr/lib/systemd/system-generators var/lib/man-db/auto-update usr/sbin/policy-rc.d root/.config/skein root/.docker
     find usr/lib/systemd/system/sockets.target.wants -type l -not -name 'systemd-journald*' -delete
     mkdir -p etc/docker etc/systemd/system/sockets.target.wants
     ln -s /lib/systemd/system/docker.socket etc/systemd/system/sockets.target.wants/

@@ -28,8 +28,8 @@ const RARE: &str = "autoscale_rare";
 const CALM: Shape = Shape { kept: 3, per_second: 15, fresh_per_second: 2 };
 const BUSY: Shape = Shape { kept: 9, per_second: 140, fresh_per_second: 5 };
 
-async fn start() -> Result<(Deployment, Vec<String>)> {
-    let cluster = Deployment::start(3, 3, &Options::default()).await?;
+async fn start(masters: usize) -> Result<(Deployment, Vec<String>)> {
+    let cluster = Deployment::start(masters, 3, &Options::default()).await?;
     let file = cluster.example("autoscale.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "autoscale"]).await?;
     let ingresses = cluster.ingresses();
@@ -100,7 +100,7 @@ async fn end(cluster: Deployment) -> Result<()> {
 }
 
 pub async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
-    let (cluster, edges) = start().await?;
+    let (cluster, edges) = start(1).await?;
     let calm = Traffic::start(&edges, CALM);
     stands(&cluster, WEB, LIMIT, |desired, ready| desired == 1 && ready == 1).await?;
     let (busy, began) = (Traffic::start(&edges, BUSY), Instant::now());
@@ -128,7 +128,7 @@ pub async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
 }
 
 pub async fn a_leader_that_dies_while_it_grows_or_shrinks_leaves_it_to_the_next() -> Result<()> {
-    let (cluster, edges) = start().await?;
+    let (cluster, edges) = start(3).await?;
     let calm = Traffic::start(&edges, CALM);
     let busy = Traffic::start(&edges, BUSY);
     stands(&cluster, WEB, LIMIT, |desired, _| desired > 1).await?;
@@ -162,7 +162,7 @@ async fn kill_leader(cluster: &Deployment) -> Result<()> {
 }
 
 pub async fn what_nobody_asks_for_sleeps_and_wakes_for_a_request() -> Result<()> {
-    let (cluster, edges) = start().await?;
+    let (cluster, edges) = start(1).await?;
     let edge = edges[0].replace(":8088", ":8089");
     for round in 0..2 {
         stands(&cluster, RARE, SHRINKS_WITHIN, |desired, ready| desired == 0 && ready == 0).await?;

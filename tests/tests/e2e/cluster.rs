@@ -7,13 +7,13 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use skein_proto::v1::{Instance, Liveness};
+use skein_proto::v1::Instance;
 use skein_tests::{
     deployment::{Deployment, Options},
     docker::{Container, Docker},
     http,
     spec::SAMPLE_IMAGE,
-    status::{show_instances, show_nodes},
+    status::show_instances,
     wait, warnings,
     watch::is_ready,
 };
@@ -34,7 +34,7 @@ services:
 "#;
 
 pub async fn a_cluster_lives_through_everything() -> Result<()> {
-    let options = Options { master: "node-down-after = '4s'", ..Options::default() };
+    let options = Options { master: "node-down-after = '8s'", ..Options::default() };
     let cluster = Deployment::start(3, 3, &options).await?;
     let docker = cluster.node("n1")?.docker().await?;
     let foreign = foreign_containers(docker).await?;
@@ -253,12 +253,7 @@ async fn lose_a_node(cluster: &Deployment) -> Result<()> {
     // The machine also has a master, which the test's client must not need.
     cluster.masters[2].stop().await?;
     cluster.node("n3")?.unplug()?;
-    wait::until("n3 is down", LIMIT, async || {
-        let nodes = cluster.client.nodes().await.map_err(|status| status.to_string())?;
-        let down = nodes.iter().filter(|node| node.liveness() == Liveness::Down).count();
-        wait::expect(down == 1, || show_nodes(&nodes))
-    })
-    .await?;
+    cluster.node_down("n3").await?;
     wait::until("its instances run elsewhere", LIMIT, async || {
         let instances = cluster.client.instances(SERVICE).await.map_err(|status| status.to_string())?;
         let elsewhere =

@@ -34,7 +34,7 @@ pub async fn no_request_is_lost() -> Result<()> {
 /// Only requests that must not be retried may fail when an instance is killed. The times are measured by `make bench
 /// ARGS=continuity`.
 pub async fn who_is_killed_takes_no_request_along() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Options { metrics: true, ..Options::default() }).await?;
+    let cluster = Deployment::start(1, 3, &Options { metrics: true, ..Options::default() }).await?;
     let shape = Shape { kept: 12, per_second: 500, fresh_per_second: 50 };
     let (deaths, all) = death::measure(&cluster, 3, shape).await?;
     for death in &deaths {

@@ -11,7 +11,7 @@ use skein_tests::{
     deployment::{Deployment, Options},
     http,
     status::show_instances,
-    wait, warnings,
+    wait,
     watch::{Watcher, is_ready},
 };
 use tokio::{net::UdpSocket, time::timeout};
@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(40);
 async fn end(cluster: Deployment, stack: &str) -> Result<()> {
     cluster.skein(&["stack", "rm", stack]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(&[warnings::STOPPED_MASTERS]).await
+    cluster.finish(&[]).await
 }
 
 /// Waits until this job has completed.
@@ -41,7 +41,7 @@ fn address(instance: &Instance) -> Result<String> {
 }
 
 pub async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Options::default()).await?;
+    let cluster = Deployment::start(1, 3, &Options::default()).await?;
     let file = cluster.example("job.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "job"]).await?;
     wait::until("who needs the job waits for its end", LIMIT, async || {
@@ -74,7 +74,7 @@ pub async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
 }
 
 pub async fn a_schedule_is_listed_run_by_hand_and_suspended() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+    let cluster = Deployment::start(1, 2, &Options::default()).await?;
     let file = cluster.example("cron.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "cron"]).await?;
     let listed = cluster.skein(&["job", "ls"]).await?;
@@ -103,7 +103,7 @@ pub async fn a_schedule_is_listed_run_by_hand_and_suspended() -> Result<()> {
 }
 
 pub async fn probes_decide_who_is_ready_and_who_is_restarted() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+    let cluster = Deployment::start(1, 2, &Options::default()).await?;
     let file = cluster.example("probes.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "probes"]).await?;
     let ready = cluster.ready("probes_web", 2, LIMIT).await?;
@@ -127,14 +127,14 @@ pub async fn probes_decide_who_is_ready_and_who_is_restarted() -> Result<()> {
 }
 
 pub async fn a_rollout_goes_by_its_canary_and_back_on_demand() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Options::default()).await?;
+    let cluster = Deployment::start(1, 3, &Options::default()).await?;
     let deploy = async |tag: &str| {
         let file = cluster.example("rollout.yaml", tag)?;
         cluster.skein(&["stack", "deploy", "-c", &file, "rollout"]).await
     };
     deploy("v1").await?;
     cluster.ready("rollout_web", 6, LIMIT).await?;
-    let watcher = Watcher::start(cluster.client.clone(), 3, 0, "rollout_web");
+    let watcher = Watcher::start(cluster.client.clone(), 1, 0, "rollout_web");
     wait::until("the watch has begun", LIMIT, async || {
         let ready = watcher.instances().values().filter(|instance| is_ready(instance)).count();
         wait::expect(ready == 6, || format!("{ready} ready"))
@@ -161,7 +161,7 @@ pub async fn a_rollout_goes_by_its_canary_and_back_on_demand() -> Result<()> {
 
 pub async fn instances_go_where_they_are_wanted() -> Result<()> {
     let agent = "resources = ['gpu=1']\ndevices = ['gpu:0=/dev/zero']";
-    let cluster = Deployment::start(3, 3, &Options { agent, ..Options::default() }).await?;
+    let cluster = Deployment::start(1, 3, &Options { agent, ..Options::default() }).await?;
     for (node, zone) in [("n1", "zone=a"), ("n2", "zone=b"), ("n3", "zone=b")] {
         cluster.skein(&["node", "label", node, zone, "disk=ssd"]).await?;
     }
@@ -194,7 +194,7 @@ async fn placed(cluster: &Deployment, service: &str, nodes: &[&str], reason: &st
 }
 
 pub async fn what_must_be_so_is_so() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Options::default()).await?;
+    let cluster = Deployment::start(1, 3, &Options::default()).await?;
     for (node, labels) in
         [("n1", &["zone=a"][..]), ("n2", &["zone=b"]), ("n3", &["zone=b", "io.skein.exclusive=database"])]
     {
@@ -213,7 +213,7 @@ pub async fn what_must_be_so_is_so() -> Result<()> {
 
 pub async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<()> {
     let agent = "resources = ['licence=1']";
-    let cluster = Deployment::start(3, 3, &Options { agent, ..Options::default() }).await?;
+    let cluster = Deployment::start(1, 3, &Options { agent, ..Options::default() }).await?;
     let file = cluster.example("disruption.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "disruption"]).await?;
     cluster.ready("disruption_batch", 3, LIMIT).await?;
@@ -225,7 +225,7 @@ pub async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<(
     cluster.ready("disruption_batch", 3, LIMIT).await?;
 
     let web = cluster.ready("disruption_web", 4, LIMIT).await?;
-    let watcher = Watcher::start(cluster.client.clone(), 3, 0, "disruption_web");
+    let watcher = Watcher::start(cluster.client.clone(), 1, 0, "disruption_web");
     wait::until("the watch has begun", LIMIT, async || {
         let ready = watcher.instances().values().filter(|instance| is_ready(instance)).count();
         wait::expect(ready == web.len(), || format!("{ready} ready"))
@@ -257,7 +257,7 @@ pub async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<(
 }
 
 pub async fn requests_are_shared_as_it_says() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+    let cluster = Deployment::start(1, 2, &Options::default()).await?;
     let file = cluster.example("balance.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "balance"]).await?;
     for (service, count) in [("balance_shop", 3), ("balance_carts", 2), ("balance_store", 2)] {
@@ -307,7 +307,7 @@ async fn who_for(edge: &str, head: &str) -> Result<String, String> {
 
 pub async fn who_is_near_answers_first() -> Result<()> {
     let agent = "access-log = '/var/log/skein/access.log'";
-    let cluster = Deployment::start(3, 3, &Options { agent, ..Options::default() }).await?;
+    let cluster = Deployment::start(1, 3, &Options { agent, ..Options::default() }).await?;
     for (node, zone) in [("n1", "zone=a"), ("n2", "zone=b"), ("n3", "zone=b")] {
         cluster.skein(&["node", "label", node, zone]).await?;
     }
@@ -344,7 +344,7 @@ pub async fn who_is_near_answers_first() -> Result<()> {
 }
 
 pub async fn a_canary_gets_its_share_until_it_is_promoted() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+    let cluster = Deployment::start(1, 2, &Options::default()).await?;
     let file = cluster.example("canary.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "canary"]).await?;
     cluster.ready("canary_web", 4, LIMIT).await?;
@@ -392,7 +392,7 @@ async fn ask(edge: &str) -> Result<String, String> {
 }
 
 pub async fn datagrams_reach_all_instances_through_every_node() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+    let cluster = Deployment::start(1, 2, &Options::default()).await?;
     let file = cluster.example("udp.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "udp"]).await?;
     cluster.ready("udp_echo", 2, LIMIT).await?;

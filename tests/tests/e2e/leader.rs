@@ -36,7 +36,8 @@ const EVERY: u64 = 6;
 
 /// Returns how often each operation is repeated with a kill. A first run without a kill measures its duration.
 fn points() -> usize {
-    std::env::var("SKEIN_POINTS").ok().and_then(|text| text.parse().ok()).unwrap_or(2)
+    let default = if crate::runs_all_tests() { 2 } else { 1 };
+    std::env::var("SKEIN_POINTS").ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 fn dice() -> SmallRng {

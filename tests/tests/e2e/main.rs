@@ -2,7 +2,7 @@
 //! the most expensive part of building them.
 //!
 //! A test is a `pub async fn` that is listed in [`main`]. It runs in a network namespace of its own, so tests run in
-//! parallel and may use fixed addresses and ports. See `docs/testing.md`.
+//! parallel and may use fixed addresses and ports. See `docs/design/testing.md`.
 
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used)] // clippy allows these only in `#[test]` functions
 
@@ -119,5 +119,9 @@ fn test(name: &str, function: impl AsyncFnOnce() -> Result<()> + Send + 'static)
 
 /// Leaves a test to `make test-all`.
 fn slow(test: Trial) -> Trial {
-    test.with_ignored_flag(env::var_os("SKEIN_TEST_ALL").is_none())
+    test.with_ignored_flag(!runs_all_tests())
+}
+
+fn runs_all_tests() -> bool {
+    env::var_os("SKEIN_TEST_ALL").is_some()
 }

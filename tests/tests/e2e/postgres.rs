@@ -168,6 +168,7 @@ pub async fn a_database_continues_on_another_node_with_all_rows_of_its_backup() 
     cluster.agents[lost].machine.power_off().await?;
     // Its last statement gets no response.
     writer.abort();
+    cluster.node_down(cluster.agents[lost].name()).await?;
     let ordered = Instant::now();
     cluster.skein(&["volume", "restore", "shop_db.1", "--to", other]).await?;
     let mut database = connect(&address).await?;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use skein_proto::v1::{Instance, Liveness};
+use skein_proto::v1::Instance;
 use skein_tests::{
     deployment::{Deployment, Options},
     http,
     spec::service,
-    status::{show_instances, show_nodes},
+    status::show_instances,
     wait,
     watch::is_ready,
 };
@@ -24,7 +24,7 @@ pub async fn a_node_that_loses_power_is_replaced_and_rejoins() -> Result<()> {
     ensure!(others.len() == 2, "n3 has no instance");
 
     cluster.node("n3")?.power_off().await?;
-    is_down(&cluster).await?;
+    cluster.node_down("n3").await?;
     ready_where(&cluster, 3, |instance| instance.node_name != "n3").await?;
 
     cluster.node("n3")?.boot().await?;
@@ -73,7 +73,7 @@ pub async fn a_frozen_node_is_replaced_and_removes_its_containers_later() -> Res
     cluster.ready("web", 3, LIMIT).await?;
 
     cluster.node("n3")?.freeze().await?;
-    is_down(&cluster).await?;
+    cluster.node_down("n3").await?;
     ready_where(&cluster, 3, |instance| instance.node_name != "n3").await?;
 
     cluster.node("n3")?.thaw().await?;
@@ -88,14 +88,6 @@ pub async fn a_frozen_node_is_replaced_and_removes_its_containers_later() -> Res
 
 fn attempt(instance: &Instance) -> u32 {
     instance.observed.as_ref().map_or(0, |observed| observed.attempt)
-}
-
-async fn is_down(cluster: &Deployment) -> Result<()> {
-    wait::until("a node is down", LIMIT, async || {
-        let nodes = cluster.client.nodes().await.map_err(|status| status.to_string())?;
-        wait::expect(nodes.iter().any(|node| node.liveness() == Liveness::Down), || show_nodes(&nodes))
-    })
-    .await
 }
 
 /// Waits until exactly `count` Ready instances meet the condition.

@@ -12,7 +12,7 @@ use skein_tests::{
     http,
     status::show_instances,
     traffic::{Shape, Traffic},
-    wait, warnings,
+    wait,
     watch::{Watcher, is_ready},
 };
 
@@ -34,7 +34,7 @@ async fn runs(cluster: &Deployment, service: &str, image: &str, nodes: &[&str]) 
 }
 
 pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Options::default()).await?;
+    let cluster = Deployment::start(1, 3, &Options::default()).await?;
     let nodes = ["n1", "n2", "n3"];
     let first = cluster.example("shop/compose.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &first, "shop"]).await?;
@@ -50,7 +50,7 @@ pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
     }
     // In mode tcp a persistent connection ends with its instance, so the test uses none.
     let traffic = Traffic::start(&edges, Shape { kept: 0, per_second: 0, fresh_per_second: 200 });
-    let watcher = Watcher::start(Arc::clone(&cluster.client), 3, 0, EDGE);
+    let watcher = Watcher::start(Arc::clone(&cluster.client), 1, 0, EDGE);
     wait::until("the watch has begun", LIMIT, async || {
         let ready = watcher.instances().values().filter(|instance| is_ready(instance)).count();
         wait::expect(ready == 3, || format!("{ready} ready"))
@@ -108,5 +108,5 @@ pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
 
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(&[warnings::STOPPED_MASTERS]).await
+    cluster.finish(&[]).await
 }

@@ -15,6 +15,9 @@ pub async fn one_command_starts_a_secured_cluster_and_another_one_stops_it() -> 
     ensure!(nodes.contains("ready"), "{nodes}");
     ensure!(skein("cluster secure").await?.contains("only encrypted"), "it is not secured");
     ensure!(skein("down").await?.contains("stopped"), "the processes were not running");
-    ensure!(skein("down").await?.contains("nothing started by skein up is running"), "the processes are still running");
+    ensure!(
+        skein("down").await?.contains("nothing started by skein up is running"),
+        "the processes are still running"
+    );
     Ok(())
 }

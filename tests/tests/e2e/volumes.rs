@@ -96,6 +96,7 @@ pub async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
     copy_and_read(&cluster, if old == "n1" { "n2" } else { "n1" }).await?;
     let lost = usize::from(old == "n2");
     cluster.agents[lost].machine.power_off().await?;
+    cluster.node_down(&old).await?;
     let other = if old == "n1" { "n2" } else { "n1" };
     cluster.skein(&["volume", "restore", "shop_db.1", "--to", other]).await?;
     reads(&cluster, "one").await?;

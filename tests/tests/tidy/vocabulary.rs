@@ -39,11 +39,18 @@ const EXEMPT: &[&str] = &[
 
 /// Returns the lines of the manual, the API and `--help`, or the string literals of the product's code.
 fn user_text(file: &SourceFile) -> Vec<&str> {
-    if file.is_test() || file.path.ends_with("tests.rs") || EXEMPT.iter().any(|path| file.path.starts_with(path)) {
+    if file.is_test()
+        || file.path.ends_with("tests.rs")
+        || EXEMPT.iter().any(|path| file.path.starts_with(path))
+    {
         Vec::new()
     } else if file.is_rust() {
         let is_code = |line: &&str| !line.trim_start().starts_with("//") && !line.contains("expect(");
-        file.without_tests().lines().filter(is_code).flat_map(|line| line.split('"').skip(1).step_by(2)).collect()
+        file.without_tests()
+            .lines()
+            .filter(is_code)
+            .flat_map(|line| line.split('"').skip(1).step_by(2))
+            .collect()
     } else if [".md", ".proto", "/help.txt"].iter().any(|end| file.path.ends_with(end)) {
         file.text.lines().collect()
     } else {

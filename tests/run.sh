@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# Runs the compiled tests, with cargo-nextest if it is installed. `make test` and `make test-all` call this script.
+#
+#   tests/run.sh [--e2e] [ARGUMENT...]      --e2e: only the tests on separate machines
+
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cargo="${CARGO:-cargo}"
+
+# Always the whole workspace, so that Cargo selects the features of `make build` and compiles nothing again.
+targets=(--workspace --bins --tests)
+if [ "${1:-}" = --e2e ]; then
+    targets=(--workspace --test e2e)
+    shift
+fi
+
+if [ "$(id -u)" != 0 ]; then
+    trap 'echo "Skipped: the tests on separate machines (skein-tests::e2e), because they need root."' EXIT
+fi
+if "$cargo" nextest --version >/dev/null 2>&1; then
+    "$cargo" nextest run "${targets[@]}" ${CI:+--locked --profile ci} --test-threads $((2 * $(nproc))) "$@"
+else
+    "$cargo" test "${targets[@]}" ${CI:+--locked} "$@" -- --test-threads 2
+fi
