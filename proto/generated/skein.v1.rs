@@ -7,10 +7,10 @@ pub struct User {
     /// Required.
     #[prost(enumeration = "Role", tag = "2")]
     pub role: i32,
-    /// Stacks that a deployer may change. A name that ends with `*` stands for all names with that beginning.
+    /// Stacks that a deployer can modify. A name that ends with `*` matches all names with that prefix.
     #[prost(string, repeated, tag = "3")]
     pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of a deployer.
+    /// Privileges granted to a deployer.
     #[prost(enumeration = "Privilege", repeated, tag = "4")]
     pub privileges: ::prost::alloc::vec::Vec<i32>,
 }
@@ -18,7 +18,7 @@ pub struct User {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginRequest {
-    /// skl_...
+    /// The login token (skl_...).
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
@@ -26,13 +26,13 @@ pub struct LoginRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginResponse {
-    /// skt_..., for the header `authorization: Bearer ...`.
+    /// The API token (skt_...) for the `authorization: Bearer ...` header.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// Whose token it is.
+    /// The token's owner.
     #[prost(message, optional, tag = "2")]
     pub user: ::core::option::Option<User>,
-    /// When the token stops working; absent = never.
+    /// When the token expires. Unset if it never expires.
     #[prost(message, optional, tag = "3")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
@@ -44,7 +44,7 @@ pub struct GetAuthorityRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetAuthorityResponse {
-    /// A PEM file.
+    /// The CA certificate in PEM format.
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
 }
@@ -56,16 +56,16 @@ pub struct GetSecurityRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetSecurityResponse {
-    /// This master has the cluster key.
+    /// Whether this master has the cluster key.
     #[prost(bool, tag = "1")]
     pub has_cluster_key: bool,
-    /// Only TLS is accepted.
+    /// Whether only TLS connections are accepted.
     #[prost(bool, tag = "2")]
     pub requires_tls: bool,
-    /// Names of nodes without a key of their own.
+    /// Names of nodes that do not have their own key.
     #[prost(string, repeated, tag = "3")]
     pub nodes_without_key: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Clients that called this master without TLS in the last ten minutes, by address.
+    /// Clients that called this master without TLS in the last ten minutes, one per address.
     #[prost(message, repeated, tag = "4")]
     pub plain_clients: ::prost::alloc::vec::Vec<PlainClient>,
 }
@@ -74,13 +74,13 @@ pub struct GetSecurityResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PlainClient {
-    /// Its address.
+    /// The client's address.
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// Its last call.
+    /// The client's most recent call.
     #[prost(string, tag = "2")]
     pub call: ::prost::alloc::string::String,
-    /// When it made that call.
+    /// The time of that call.
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
 }
@@ -88,8 +88,8 @@ pub struct PlainClient {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RequireTlsRequest {
-    /// Also when nodes or masters have no key. Nodes lose their connection until they join with a token, masters until they
-    /// have the cluster key.
+    /// Proceed even if some nodes or masters have no key. Such nodes are disconnected until they join with a token, and
+    /// such masters until they have the cluster key.
     #[prost(bool, tag = "1")]
     pub force: bool,
 }
@@ -105,7 +105,8 @@ pub struct GetCallerRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetCallerResponse {
-    /// Absent for root on a master's own socket, and in a cluster without a cluster key: both may do everything.
+    /// Unset for root on a master's local socket, and in a cluster without a cluster key. In both cases the caller has
+    /// full access.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
@@ -121,7 +122,7 @@ pub struct SetUserRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetUserResponse {
-    /// As stored.
+    /// The stored user.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
@@ -133,7 +134,7 @@ pub struct ListUsersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListUsersResponse {
-    /// In order of name.
+    /// Sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub users: ::prost::alloc::vec::Vec<User>,
 }
@@ -154,19 +155,20 @@ pub struct CreateTokenRequest {
     /// Required.
     #[prost(enumeration = "TokenKind", tag = "1")]
     pub kind: i32,
-    /// Whose it is; for logins and API tokens.
+    /// The token's owner. Applies to login and API tokens.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
-    /// How long it works. Default: a day for nodes and logins, an hour for masters, no end for API tokens.
+    /// How long the token is valid. Default: one day for node and login tokens, one hour for master tokens, and no expiry
+    /// for API tokens.
     #[prost(message, optional, tag = "3")]
     pub valid_for: ::core::option::Option<::prost_types::Duration>,
-    /// How many machines may join with it; 0 = any number. For nodes.
+    /// Maximum number of machines that can join with a node token; 0 means unlimited.
     #[prost(uint32, tag = "4")]
     pub uses: u32,
-    /// Name of the only node that may join with it; empty = any.
+    /// If set, only the node with this name can join with the token.
     #[prost(string, tag = "5")]
     pub node_name: ::prost::alloc::string::String,
-    /// For people, shown in lists.
+    /// A description, shown in lists.
     #[prost(string, tag = "6")]
     pub note: ::prost::alloc::string::String,
 }
@@ -174,43 +176,43 @@ pub struct CreateTokenRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateTokenResponse {
-    /// skl_..., skt_... or skj_...
+    /// The token: skl_..., skt_... or skj_...
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// As lists show it.
+    /// The token's metadata, as returned by ListTokens.
     #[prost(message, optional, tag = "2")]
     pub info: ::core::option::Option<Token>,
-    /// Addresses of the masters' API, for the command that uses the token.
+    /// API addresses of the masters, for building the command that uses the token.
     #[prost(string, repeated, tag = "3")]
     pub api_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Identifies the cluster, for callers that do not know it yet.
+    /// Identifies the cluster to clients that have not connected to it before.
     #[prost(string, tag = "4")]
     pub cluster_pin: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Token {
-    /// Beginning of its digest; identifies it in calls.
+    /// A prefix of the token's digest, which identifies the token in API calls.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// What it is good for.
+    /// The purpose of the token.
     #[prost(enumeration = "TokenKind", tag = "2")]
     pub kind: i32,
-    /// Whose it is; empty for machines.
+    /// The token's owner. Empty for join tokens.
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    /// For people.
+    /// A human-readable description.
     #[prost(string, tag = "4")]
     pub note: ::prost::alloc::string::String,
-    /// When it was created.
+    /// When the token was created.
     #[prost(message, optional, tag = "5")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// When it stops working; absent = never.
+    /// When the token expires. Unset if it never expires.
     #[prost(message, optional, tag = "6")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// How many machines may still join; absent = any number.
+    /// Number of machines that can still join. Unset means unlimited.
     #[prost(uint32, optional, tag = "7")]
     pub uses_left: ::core::option::Option<u32>,
-    /// Name of the only node that may join with it; empty = any.
+    /// If set, only the node with this name can join with the token.
     #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
 }
@@ -218,7 +220,7 @@ pub struct Token {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListTokensRequest {
-    /// Only those of this user; empty = all.
+    /// If set, lists only this user's tokens.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
@@ -234,7 +236,7 @@ pub struct ListTokensResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RevokeTokenRequest {
-    /// Its id, or the token itself.
+    /// The token's ID, or the token itself.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
@@ -246,10 +248,10 @@ pub struct RevokeTokenResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinNodeRequest {
-    /// skj_...
+    /// The join token (skj_...).
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// Chosen by the agent.
+    /// Generated by the agent.
     #[prost(string, tag = "2")]
     pub node_id: ::prost::alloc::string::String,
     /// Name that the agent was started with.
@@ -260,7 +262,7 @@ pub struct JoinNodeRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinNodeResponse {
-    /// When the node's key expires. The agent renews it before.
+    /// When the node key expires. The agent renews it before then.
     #[prost(message, optional, tag = "1")]
     pub key_expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
@@ -284,7 +286,7 @@ pub struct RenewNodeKeyResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinMasterRequest {
-    /// skj_...
+    /// The join token (skj_...).
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
     /// Name that the new master was started with.
@@ -295,10 +297,10 @@ pub struct JoinMasterRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinMasterResponse {
-    /// The content of the file cluster.key.
+    /// The contents of the cluster.key file.
     #[prost(string, tag = "1")]
     pub cluster_key: ::prost::alloc::string::String,
-    /// Cluster addresses of the present masters.
+    /// Cluster addresses of the current masters.
     #[prost(string, repeated, tag = "2")]
     pub cluster_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -309,13 +311,13 @@ pub struct Secret {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 64 characters.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Free labels.
+    /// User-defined labels.
     #[prost(map = "string, string", tag = "2")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Grows by one with each change.
+    /// Incremented on every change.
     #[prost(uint64, tag = "3")]
     pub version: u64,
     /// When this version was set.
@@ -324,7 +326,7 @@ pub struct Secret {
     /// When the first version was set.
     #[prost(message, optional, tag = "5")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Services that use it, for people.
+    /// Human-readable names of the services that use the secret.
     #[prost(string, repeated, tag = "6")]
     pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -335,7 +337,7 @@ pub struct SetSecretRequest {
     /// Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Replace the present labels, unless empty.
+    /// If not empty, replaces the current labels.
     #[prost(map = "string, string", tag = "2")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -344,7 +346,7 @@ pub struct SetSecretRequest {
     /// At most 500 KiB.
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
-    /// ALREADY_EXISTS when there is a secret of this name.
+    /// Fail with ALREADY_EXISTS if a secret with this name exists.
     #[prost(bool, tag = "4")]
     pub create_only: bool,
 }
@@ -352,10 +354,10 @@ pub struct SetSecretRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetSecretResponse {
-    /// The new version, or the present one if the content is the same.
+    /// The new version, or the current version if the content is unchanged.
     #[prost(message, optional, tag = "1")]
     pub secret: ::core::option::Option<Secret>,
-    /// The content is new.
+    /// Whether the content changed.
     #[prost(bool, tag = "2")]
     pub changed: bool,
 }
@@ -367,7 +369,7 @@ pub struct ListSecretsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListSecretsResponse {
-    /// In order of name.
+    /// Sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub secrets: ::prost::alloc::vec::Vec<Secret>,
 }
@@ -383,24 +385,25 @@ pub struct DeleteSecretRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteSecretResponse {}
-/// The access that a call needs. Each rpc of the API declares it: option (skein.v1.access) = ACCESS_VIEWER.
+/// The access level that a call requires. Every rpc declares one: option (skein.v1.access) = ACCESS_VIEWER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Access {
     Unspecified = 0,
-    /// Anybody who reaches the port. Such calls check a token in their request, or tell nothing about the cluster.
+    /// No authentication is required. These calls either verify a token in the request or reveal nothing about the
+    /// cluster.
     Public = 1,
-    /// Reads everything except secrets.
+    /// Can read everything except secrets.
     Viewer = 2,
-    /// Changes the services, configs and secrets of some stacks.
+    /// Can modify the services, configs and secrets of specific stacks.
     Deployer = 3,
-    /// Changes everything that runs: all stacks, nodes, pools, alerts, settings.
+    /// Can modify all stacks, nodes, pools, alerts and settings.
     Operator = 4,
-    /// Also masters, users and tokens.
+    /// Can also manage masters, users and tokens.
     Admin = 5,
-    /// Agents, with the key of their node.
+    /// Agents, authenticated by their node key.
     Node = 6,
-    /// Other masters, with the cluster key.
+    /// Other masters, authenticated by the cluster key.
     Master = 7,
 }
 impl Access {
@@ -435,18 +438,18 @@ impl Access {
         }
     }
 }
-/// What a user may do. Each role may do everything that the ones before it may.
+/// A user's permissions. Each role includes the permissions of the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Role {
     Unspecified = 0,
-    /// Reads everything except secrets.
+    /// Can read everything except secrets.
     Viewer = 1,
-    /// Changes the stacks that are named in User.stacks.
+    /// Can modify the stacks listed in User.stacks.
     Deployer = 2,
-    /// Changes everything except masters, users and tokens.
+    /// Can modify everything except masters, users and tokens.
     Operator = 3,
-    /// May do everything.
+    /// Has full access.
     Admin = 4,
 }
 impl Role {
@@ -475,19 +478,19 @@ impl Role {
         }
     }
 }
-/// Settings of a service that give its containers power over their node. Operators may use all of them, a deployer only
-/// those that are listed in User.privileges.
+/// Service settings that give containers privileged access to their node. Operators can use all of them; deployers can
+/// use only those listed in User.privileges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Privilege {
     Unspecified = 0,
-    /// Folders of the node in containers.
+    /// Mount host directories into containers.
     BindMounts = 1,
-    /// Capabilities in addition to Docker's.
+    /// Add capabilities beyond Docker's defaults.
     Capabilities = 2,
-    /// Ports of the node, outside the balancer.
+    /// Use host ports directly, bypassing the load balancer.
     HostNetwork = 3,
-    /// Kernel parameters.
+    /// Set kernel parameters.
     Sysctls = 4,
 }
 impl Privilege {
@@ -516,18 +519,18 @@ impl Privilege {
         }
     }
 }
-/// What a token is good for.
+/// The purpose of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TokenKind {
     Unspecified = 0,
-    /// One login of a user.
+    /// A single user login.
     Login = 1,
-    /// Calls of a user or program.
+    /// API calls by a user or by automation.
     Api = 2,
-    /// Nodes that join.
+    /// Joining nodes to the cluster.
     Node = 3,
-    /// Masters that join.
+    /// Joining masters to the cluster.
     Master = 4,
 }
 impl TokenKind {
@@ -567,10 +570,10 @@ pub mod access_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Users, their tokens, and the tokens with which machines join the cluster. A cluster without a cluster key has none of
-    /// them: whoever reaches its ports may do everything.
+    /// Manages users, user tokens and join tokens. A cluster without a cluster key has none of these, and anyone who can
+    /// reach its ports has full access.
     ///
-    /// Tokens are sent as metadata with each call: authorization: Bearer skt_...
+    /// Send the token as metadata with every call: authorization: Bearer skt_...
     #[derive(Debug, Clone)]
     pub struct AccessServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -640,14 +643,14 @@ pub mod access_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Exchanges a login token (skl_...), which works once, for an API token.
+        /// Exchanges a single-use login token (skl_...) for an API token.
         pub async fn login(
             &mut self,
             request: impl tonic::IntoRequest<super::LoginRequest>,
         ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status> {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/Login", request.into_request()).await
         }
-        /// The certificate of the cluster's authority, with which other programs know the masters.
+        /// Returns the CA certificate that clients use to verify the masters.
         pub async fn get_authority(
             &mut self,
             request: impl tonic::IntoRequest<super::GetAuthorityRequest>,
@@ -657,7 +660,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetAuthority", request.into_request()).await
         }
-        /// How far the cluster is secured, as the asked master sees it.
+        /// Returns the status of the migration to TLS, as seen by the master that receives the request.
         pub async fn get_security(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSecurityRequest>,
@@ -667,7 +670,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetSecurity", request.into_request()).await
         }
-        /// Ends connections in plain text for good. FAILED_PRECONDITION while nodes have no key of their own.
+        /// Permanently disables plaintext connections. Fails with FAILED_PRECONDITION if any node does not have its own key.
         pub async fn require_tls(
             &mut self,
             request: impl tonic::IntoRequest<super::RequireTlsRequest>,
@@ -677,7 +680,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/RequireTls", request.into_request()).await
         }
-        /// Who the caller is, and what it may do.
+        /// Returns the caller's identity and permissions.
         pub async fn get_caller(
             &mut self,
             request: impl tonic::IntoRequest<super::GetCallerRequest>,
@@ -687,7 +690,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetCaller", request.into_request()).await
         }
-        /// Creates a user, or replaces its role. Its tokens stay.
+        /// Creates a user or replaces a user's role. Existing tokens remain valid.
         pub async fn set_user(
             &mut self,
             request: impl tonic::IntoRequest<super::SetUserRequest>,
@@ -697,7 +700,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/SetUser", request.into_request()).await
         }
-        /// Users in order of name.
+        /// Lists users, sorted by name.
         pub async fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
@@ -707,7 +710,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListUsers", request.into_request()).await
         }
-        /// Deletes a user with all its tokens. Its open calls end.
+        /// Deletes a user, revokes the user's tokens and cancels the user's in-flight calls.
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
@@ -717,8 +720,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/DeleteUser", request.into_request()).await
         }
-        /// Creates a token for a login, for a program, or for machines that join. The answer is the only place where it can be
-        /// read: masters store its digest.
+        /// Creates a login, API or join token. The token appears only in this response; the masters store only its digest.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
@@ -728,7 +730,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/CreateToken", request.into_request()).await
         }
-        /// Tokens that have not expired, oldest first.
+        /// Lists unexpired tokens, oldest first.
         pub async fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
@@ -738,7 +740,7 @@ pub mod access_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListTokens", request.into_request()).await
         }
-        /// Ends a token at once. Open calls that it began end, too.
+        /// Revokes a token immediately and cancels in-flight calls that use it.
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
@@ -763,12 +765,12 @@ pub mod access_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AccessServiceServer.
     #[async_trait]
     pub trait AccessService: std::marker::Send + std::marker::Sync + 'static {
-        /// Exchanges a login token (skl_...), which works once, for an API token.
+        /// Exchanges a single-use login token (skl_...) for an API token.
         async fn login(
             &self,
             request: tonic::Request<super::LoginRequest>,
         ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status>;
-        /// The certificate of the cluster's authority, with which other programs know the masters.
+        /// Returns the CA certificate that clients use to verify the masters.
         async fn get_authority(
             &self,
             request: tonic::Request<super::GetAuthorityRequest>,
@@ -776,7 +778,7 @@ pub mod access_service_server {
             tonic::Response<super::GetAuthorityResponse>,
             tonic::Status,
         >;
-        /// How far the cluster is secured, as the asked master sees it.
+        /// Returns the status of the migration to TLS, as seen by the master that receives the request.
         async fn get_security(
             &self,
             request: tonic::Request<super::GetSecurityRequest>,
@@ -784,7 +786,7 @@ pub mod access_service_server {
             tonic::Response<super::GetSecurityResponse>,
             tonic::Status,
         >;
-        /// Ends connections in plain text for good. FAILED_PRECONDITION while nodes have no key of their own.
+        /// Permanently disables plaintext connections. Fails with FAILED_PRECONDITION if any node does not have its own key.
         async fn require_tls(
             &self,
             request: tonic::Request<super::RequireTlsRequest>,
@@ -792,7 +794,7 @@ pub mod access_service_server {
             tonic::Response<super::RequireTlsResponse>,
             tonic::Status,
         >;
-        /// Who the caller is, and what it may do.
+        /// Returns the caller's identity and permissions.
         async fn get_caller(
             &self,
             request: tonic::Request<super::GetCallerRequest>,
@@ -800,12 +802,12 @@ pub mod access_service_server {
             tonic::Response<super::GetCallerResponse>,
             tonic::Status,
         >;
-        /// Creates a user, or replaces its role. Its tokens stay.
+        /// Creates a user or replaces a user's role. Existing tokens remain valid.
         async fn set_user(
             &self,
             request: tonic::Request<super::SetUserRequest>,
         ) -> std::result::Result<tonic::Response<super::SetUserResponse>, tonic::Status>;
-        /// Users in order of name.
+        /// Lists users, sorted by name.
         async fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
@@ -813,7 +815,7 @@ pub mod access_service_server {
             tonic::Response<super::ListUsersResponse>,
             tonic::Status,
         >;
-        /// Deletes a user with all its tokens. Its open calls end.
+        /// Deletes a user, revokes the user's tokens and cancels the user's in-flight calls.
         async fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
@@ -821,8 +823,7 @@ pub mod access_service_server {
             tonic::Response<super::DeleteUserResponse>,
             tonic::Status,
         >;
-        /// Creates a token for a login, for a program, or for machines that join. The answer is the only place where it can be
-        /// read: masters store its digest.
+        /// Creates a login, API or join token. The token appears only in this response; the masters store only its digest.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -830,7 +831,7 @@ pub mod access_service_server {
             tonic::Response<super::CreateTokenResponse>,
             tonic::Status,
         >;
-        /// Tokens that have not expired, oldest first.
+        /// Lists unexpired tokens, oldest first.
         async fn list_tokens(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
@@ -838,7 +839,7 @@ pub mod access_service_server {
             tonic::Response<super::ListTokensResponse>,
             tonic::Status,
         >;
-        /// Ends a token at once. Open calls that it began end, too.
+        /// Revokes a token immediately and cancels in-flight calls that use it.
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
@@ -847,10 +848,10 @@ pub mod access_service_server {
             tonic::Status,
         >;
     }
-    /// Users, their tokens, and the tokens with which machines join the cluster. A cluster without a cluster key has none of
-    /// them: whoever reaches its ports may do everything.
+    /// Manages users, user tokens and join tokens. A cluster without a cluster key has none of these, and anyone who can
+    /// reach its ports has full access.
     ///
-    /// Tokens are sent as metadata with each call: authorization: Bearer skt_...
+    /// Send the token as metadata with every call: authorization: Bearer skt_...
     #[derive(Debug)]
     pub struct AccessServiceServer<T> {
         inner: Arc<T>,
@@ -1017,7 +1018,7 @@ pub mod join_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Machines that join the cluster.
+    /// Joins machines to the cluster.
     #[derive(Debug, Clone)]
     pub struct JoinServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1087,8 +1088,8 @@ pub mod join_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Makes a machine a node of the cluster. The agent presents a certificate that it made itself. From now on the cluster
-        /// knows the node by the key of this certificate.
+        /// Registers a machine as a node. The agent presents a self-signed certificate, and from then on the cluster
+        /// identifies the node by that certificate's key.
         pub async fn join_node(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinNodeRequest>,
@@ -1098,8 +1099,8 @@ pub mod join_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.JoinService/JoinNode", request.into_request()).await
         }
-        /// Replaces the key of the node that calls. The old key stops working when the new one is used for the first time. Of all
-        /// calls only this one accepts a key that has expired.
+        /// Replaces the calling node's key. The old key becomes invalid when the new one is first used. This is the only call
+        /// that accepts an expired key.
         pub async fn renew_node_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewNodeKeyRequest>,
@@ -1109,7 +1110,7 @@ pub mod join_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.JoinService/RenewNodeKey", request.into_request()).await
         }
-        /// Gives a new master the cluster key, and the addresses of the others.
+        /// Returns the cluster key and the addresses of the existing masters to a new master.
         pub async fn join_master(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinMasterRequest>,
@@ -1134,8 +1135,8 @@ pub mod join_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with JoinServiceServer.
     #[async_trait]
     pub trait JoinService: std::marker::Send + std::marker::Sync + 'static {
-        /// Makes a machine a node of the cluster. The agent presents a certificate that it made itself. From now on the cluster
-        /// knows the node by the key of this certificate.
+        /// Registers a machine as a node. The agent presents a self-signed certificate, and from then on the cluster
+        /// identifies the node by that certificate's key.
         async fn join_node(
             &self,
             request: tonic::Request<super::JoinNodeRequest>,
@@ -1143,8 +1144,8 @@ pub mod join_service_server {
             tonic::Response<super::JoinNodeResponse>,
             tonic::Status,
         >;
-        /// Replaces the key of the node that calls. The old key stops working when the new one is used for the first time. Of all
-        /// calls only this one accepts a key that has expired.
+        /// Replaces the calling node's key. The old key becomes invalid when the new one is first used. This is the only call
+        /// that accepts an expired key.
         async fn renew_node_key(
             &self,
             request: tonic::Request<super::RenewNodeKeyRequest>,
@@ -1152,7 +1153,7 @@ pub mod join_service_server {
             tonic::Response<super::RenewNodeKeyResponse>,
             tonic::Status,
         >;
-        /// Gives a new master the cluster key, and the addresses of the others.
+        /// Returns the cluster key and the addresses of the existing masters to a new master.
         async fn join_master(
             &self,
             request: tonic::Request<super::JoinMasterRequest>,
@@ -1161,7 +1162,7 @@ pub mod join_service_server {
             tonic::Status,
         >;
     }
-    /// Machines that join the cluster.
+    /// Joins machines to the cluster.
     #[derive(Debug)]
     pub struct JoinServiceServer<T> {
         inner: Arc<T>,
@@ -1304,8 +1305,8 @@ pub mod secret_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Secrets: passwords and keys that containers read as files. Masters store them encrypted, and send them only to nodes
-    /// that run a container which needs them.
+    /// Manages secrets: passwords and keys that containers read as files. The masters store secrets encrypted and send each
+    /// one only to nodes that run a container that needs it.
     #[derive(Debug, Clone)]
     pub struct SecretServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1375,7 +1376,7 @@ pub mod secret_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Creates a secret or a new version of it. Services that use the secret get the new version in a rollout.
+        /// Creates a secret or adds a new version. A new version is rolled out to the services that use the secret.
         pub async fn set_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::SetSecretRequest>,
@@ -1385,7 +1386,7 @@ pub mod secret_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.SecretService/SetSecret", request.into_request()).await
         }
-        /// Secrets in order of name, without their content, which no call returns.
+        /// Lists secrets, sorted by name. No call returns their contents.
         pub async fn list_secrets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSecretsRequest>,
@@ -1395,7 +1396,7 @@ pub mod secret_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.SecretService/ListSecrets", request.into_request()).await
         }
-        /// FAILED_PRECONDITION while a service uses it.
+        /// Deletes a secret. Fails with FAILED_PRECONDITION if a service uses it.
         pub async fn delete_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteSecretRequest>,
@@ -1420,7 +1421,7 @@ pub mod secret_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with SecretServiceServer.
     #[async_trait]
     pub trait SecretService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a secret or a new version of it. Services that use the secret get the new version in a rollout.
+        /// Creates a secret or adds a new version. A new version is rolled out to the services that use the secret.
         async fn set_secret(
             &self,
             request: tonic::Request<super::SetSecretRequest>,
@@ -1428,7 +1429,7 @@ pub mod secret_service_server {
             tonic::Response<super::SetSecretResponse>,
             tonic::Status,
         >;
-        /// Secrets in order of name, without their content, which no call returns.
+        /// Lists secrets, sorted by name. No call returns their contents.
         async fn list_secrets(
             &self,
             request: tonic::Request<super::ListSecretsRequest>,
@@ -1436,7 +1437,7 @@ pub mod secret_service_server {
             tonic::Response<super::ListSecretsResponse>,
             tonic::Status,
         >;
-        /// FAILED_PRECONDITION while a service uses it.
+        /// Deletes a secret. Fails with FAILED_PRECONDITION if a service uses it.
         async fn delete_secret(
             &self,
             request: tonic::Request<super::DeleteSecretRequest>,
@@ -1445,8 +1446,8 @@ pub mod secret_service_server {
             tonic::Status,
         >;
     }
-    /// Secrets: passwords and keys that containers read as files. Masters store them encrypted, and send them only to nodes
-    /// that run a container which needs them.
+    /// Manages secrets: passwords and keys that containers read as files. The masters store secrets encrypted and send each
+    /// one only to nodes that run a container that needs it.
     #[derive(Debug)]
     pub struct SecretServiceServer<T> {
         inner: Arc<T>,
@@ -1578,52 +1579,53 @@ pub mod secret_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// First and last words of the watch protocol. A watch sends, in this order:
-///    1. without after_revision: one `snapshot` per existing object, then `synced`;
-///    2. `changes`: all objects changed by one revision, in order of revision, none left out;
-///    3. now and then a `bookmark`: nothing of interest happened up to this revision.
-/// To resume, call again with after_revision = the last revision seen in synced, changes or bookmark.
-/// OUT_OF_RANGE: that revision is no longer kept; start over without after_revision.
-/// A reader that falls too far behind is ended with ABORTED, reason SLOW_CONSUMER and the revision to resume from in
+/// Marks the end of the initial snapshot in the watch protocol. A watch sends these messages, in order:
+///    1. If after_revision is not set, one `snapshot` per existing object, followed by `synced`.
+///    2. `changes`, each with all objects changed by one revision, in revision order and without gaps.
+///    3. An occasional `bookmark`, which means that nothing relevant happened up to that revision.
+///
+/// To resume, call again with after_revision set to the last revision received in synced, changes or bookmark.
+/// OUT_OF_RANGE means that the revision is no longer retained; start over without after_revision. If a client falls too
+/// far behind, the stream closes with ABORTED, the reason SLOW_CONSUMER, and the revision to resume from in
 /// ErrorInfo.metadata\["resume_revision"\].
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Synced {
-    /// The snapshot is the state at this revision.
+    /// The revision that the snapshot reflects.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-/// Progress without news.
+/// Reports progress when there are no changes to send.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Bookmark {
-    /// Everything up to here has been sent.
+    /// All changes up to this revision have been sent.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-/// Amounts of what a node has and an instance needs.
+/// Resource quantities that a node provides or an instance requires.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Resources {
-    /// Thousandths of a core.
+    /// CPU in millicores.
     #[prost(uint64, tag = "1")]
     pub cpu_millis: u64,
-    /// Bytes.
+    /// Memory in bytes.
     #[prost(uint64, tag = "2")]
     pub memory_bytes: u64,
 }
-/// How fresh an answer must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Consistency {
-    /// Linearizable.
+    /// Defaults to linearizable.
     Unspecified = 0,
-    /// Reflects every write acknowledged before the call, on whichever master it was.
+    /// Reflects every write that any master acknowledged before the call.
     Linearizable = 1,
-    /// Whatever the asked master has; answered without the leader, so also without a quorum.
+    /// Served from the local state of the master that receives the request, so it works without a leader or a quorum.
     Stale = 2,
 }
 impl Consistency {
@@ -1648,14 +1650,14 @@ impl Consistency {
         }
     }
 }
-/// What happened to an object of a watch.
+/// How a watched object changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ChangeType {
     Unspecified = 0,
-    /// Created or changed; the object is as it is now.
+    /// The object was created or updated. The message contains its current state.
     Upserted = 1,
-    /// Gone; the object is as it was last.
+    /// The object was deleted. The message contains its last state.
     Deleted = 2,
 }
 impl ChangeType {
@@ -1680,104 +1682,108 @@ impl ChangeType {
         }
     }
 }
-/// Where instances may go, and where they would rather be.
+/// Placement constraints and preferences for a service's instances.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PlacementPolicy {
-    /// All must hold: `node.labels.zone == a`. Keys: node.id, node.name (node.hostname), node.address (node.ip; also with
-    /// networks, 10.0.0.0/8), node.platform.os, node.platform.arch, node.pool, node.labels.NAME. Tests: == VALUE, != VALUE,
-    /// in (A, B), notin (A, B), exists, !exists, regex PATTERN, < <= > >= NUMBER, version >= 1.2, < 2.
+    /// Constraints that must all be satisfied, such as `node.labels.zone == a`. Keys: node.id, node.name (node.hostname),
+    /// node.address (node.ip; also accepts networks such as 10.0.0.0/8), node.platform.os, node.platform.arch, node.pool
+    /// and node.labels.NAME. Operators: `== VALUE`, `!= VALUE`, `in (A, B)`, `notin (A, B)`, `exists`, `!exists`,
+    /// `regex PATTERN`, `< <= > >= NUMBER` and `version >= 1.2, < 2`.
     #[prost(string, repeated, tag = "1")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// 0 to 100; absent = 50. Orders the queue and permits preemption.
+    /// From 0 to 100. Determines the scheduling order and allows preemption. Default: 50.
     #[prost(uint32, optional, tag = "2")]
     pub priority: ::core::option::Option<u32>,
-    /// Absent = the cluster's.
+    /// Default: the cluster's strategy.
     #[prost(enumeration = "Strategy", tag = "3")]
     pub strategy: i32,
-    /// At most so many instances of the service on one node; absent = no bound.
+    /// Maximum number of the service's instances per node. Default: unlimited.
     #[prost(uint32, optional, tag = "4")]
     pub max_replicas_per_node: ::core::option::Option<u32>,
-    /// Hard: an instance that would break one stays Pending.
+    /// Hard spread constraints. An instance that would violate one stays Pending.
     #[prost(message, repeated, tag = "5")]
     pub spread: ::prost::alloc::vec::Vec<TopologySpread>,
-    /// Soft, the first one first: node, node.pool or node.labels.NAME. Each instance goes where the service has fewest.
+    /// Soft spread preferences in order of precedence: node, node.pool or node.labels.NAME. Each instance is placed where
+    /// the service has the fewest instances.
     #[prost(string, repeated, tag = "6")]
     pub preferences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Near to, or away from, other services.
+    /// Affinity and anti-affinity to other services.
     #[prost(message, repeated, tag = "7")]
     pub affinities: ::prost::alloc::vec::Vec<Affinity>,
-    /// Generic resources, set aside beside CPU and memory.
+    /// Generic resources to reserve in addition to CPU and memory.
     #[prost(message, repeated, tag = "8")]
     pub generic: ::prost::alloc::vec::Vec<GenericRequest>,
-    /// Accepted values of the node label io.skein.exclusive; * = any. Nodes with that label take nothing else.
+    /// Tolerated values of the node label io.skein.exclusive; * tolerates any value. Nodes with that label accept only
+    /// services that tolerate it.
     #[prost(string, repeated, tag = "9")]
     pub tolerations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// No part of the cluster has more than max_skew instances of the service above the part with fewest.
+/// Limits the difference in the service's instance count between any topology domain and the domain with the fewest
+/// instances to max_skew.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TopologySpread {
-    /// node, node.pool or node.labels.NAME; nodes without the label are out.
+    /// node, node.pool or node.labels.NAME. Nodes without the label are excluded.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Absent = 1.
+    /// Default: 1.
     #[prost(uint32, optional, tag = "2")]
     pub max_skew: ::core::option::Option<u32>,
-    /// With fewer parts than this the fewest count as 0.
+    /// If there are fewer domains than this, the lowest instance count is treated as 0.
     #[prost(uint32, tag = "3")]
     pub min_domains: u32,
 }
-/// Near to, or away from, the instances of a service.
+/// Affinity or anti-affinity to the instances of a service.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Affinity {
-    /// Name of the other service; the own name means the service itself.
+    /// Name of the other service. A service can also refer to itself.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// node, node.pool or node.labels.NAME; absent = node.
+    /// node, node.pool or node.labels.NAME. Default: node.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
     /// Required.
     #[prost(enumeration = "AffinityDirection", tag = "3")]
     pub direction: i32,
-    /// Absent = required; 1 to 100 = the more the better.
+    /// From 1 to 100, where higher values express a stronger preference. If unset, the affinity is required.
     #[prost(uint32, optional, tag = "4")]
     pub weight: ::core::option::Option<u32>,
 }
-/// What one instance needs of a generic resource.
+/// The amount of a generic resource that one instance needs.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenericRequest {
-    /// For example gpu.
+    /// The resource name, such as gpu.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Devices; absent = 1.
+    /// Number of devices. Default: 1.
     #[prost(uint32, optional, tag = "2")]
     pub count: ::core::option::Option<u32>,
-    /// Thousandths of each device; absent = 1000, a whole one.
+    /// Share of each device, in thousandths. Default: 1000 (the whole device).
     #[prost(uint32, optional, tag = "3")]
     pub millis: ::core::option::Option<u32>,
-    /// Any of these models; empty = any.
+    /// Acceptable models. If empty, any model is accepted.
     #[prost(string, repeated, tag = "4")]
     pub models: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What a node has of a generic resource.
+/// The amount of a generic resource that a node provides.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenericResource {
-    /// For example gpu.
+    /// The resource name, such as gpu.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Empty = it has none.
+    /// The device model, if any.
     #[prost(string, tag = "2")]
     pub model: ::prost::alloc::string::String,
-    /// Devices, each divisible into thousandths.
+    /// Number of devices. Each can be divided into thousandths.
     #[prost(uint32, tag = "3")]
     pub count: u32,
 }
-/// A device, or a share of one, that an instance has been given.
+/// A device, or a share of one, that is allocated to an instance.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -1785,23 +1791,23 @@ pub struct DeviceShare {
     /// As in GenericResource.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Number of the device among the node's of this name, from 0.
+    /// Index of the device among the node's devices with this name, starting at 0.
     #[prost(uint32, tag = "2")]
     pub device: u32,
-    /// Thousandths of the device; 1000 = all of it.
+    /// Share of the device, in thousandths; 1000 is the whole device.
     #[prost(uint32, tag = "3")]
     pub millis: u32,
 }
-/// What makes one node better than another when both would do.
+/// How the scheduler ranks eligible nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Strategy {
     Unspecified = 0,
-    /// The node with fewest instances of the service, then the emptiest.
+    /// Prefers the node with the fewest instances of the service, then the least allocated node.
     Spread = 1,
-    /// The fullest node.
+    /// Prefers the most allocated node.
     Binpack = 2,
-    /// The node whose room stays most useful for what usually runs here.
+    /// Prefers the node whose remaining capacity stays most useful for the cluster's typical workload.
     Balanced = 3,
 }
 impl Strategy {
@@ -1828,14 +1834,14 @@ impl Strategy {
         }
     }
 }
-/// Towards the other service or away from it.
+/// Affinity or anti-affinity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AffinityDirection {
     Unspecified = 0,
-    /// Where the other service has an instance.
+    /// Place instances where the other service has an instance.
     Near = 1,
-    /// Where it has none; when required, also the other way round.
+    /// Place instances where the other service has none. If required, the rule applies in both directions.
     Away = 2,
 }
 impl AffinityDirection {
@@ -1860,49 +1866,49 @@ impl AffinityDirection {
         }
     }
 }
-/// Settings of the whole cluster. Absent = the default.
+/// Cluster-wide settings. Unset fields use their defaults.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ClusterConfig {
-    /// How instances come to nodes.
+    /// How instances are placed on nodes.
     #[prost(message, optional, tag = "1")]
     pub scheduling: ::core::option::Option<SchedulingConfig>,
     /// How containers reach services.
     #[prost(message, optional, tag = "2")]
     pub networking: ::core::option::Option<NetworkingConfig>,
-    /// How often machines and containers are measured.
+    /// How often machines and containers are sampled.
     #[prost(message, optional, tag = "3")]
     pub monitoring: ::core::option::Option<MonitoringConfig>,
-    /// Where backups of volumes are.
+    /// Where volume backups are stored.
     #[prost(message, optional, tag = "4")]
     pub volume_backups: ::core::option::Option<VolumeBackupConfig>,
 }
-/// Where backups of volumes are. They have the format of restic.
+/// Where volume backups are stored. Backups use the restic format.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeBackupConfig {
-    /// An absolute folder that all nodes share, or s3://BUCKET/PREFIX; empty = volumes cannot be backed up.
+    /// The absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX. If empty, volume backups are disabled.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
-    /// Name of the secret with the password that encrypts them; default volume-backup-password.
+    /// Name of the secret that contains the encryption password. Default: volume-backup-password.
     #[prost(string, tag = "2")]
     pub password_secret: ::prost::alloc::string::String,
-    /// URL of the S3 server; empty = that of AWS.
+    /// S3 endpoint URL. Default: the AWS endpoint.
     #[prost(string, tag = "3")]
     pub s3_endpoint: ::prost::alloc::string::String,
-    /// Empty = us-east-1.
+    /// S3 region. Default: us-east-1.
     #[prost(string, tag = "4")]
     pub s3_region: ::prost::alloc::string::String,
-    /// Name of the secret with ACCESS_KEY_ID:SECRET_ACCESS_KEY; default volume-backup-s3.
+    /// Name of the secret that contains ACCESS_KEY_ID:SECRET_ACCESS_KEY. Default: volume-backup-s3.
     #[prost(string, tag = "5")]
     pub s3_secret: ::prost::alloc::string::String,
 }
-/// How often machines and containers are measured.
+/// How often machines and containers are sampled.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MonitoringConfig {
-    /// 1 s to 30 s; default 10 s. A service may have its own.
+    /// Sampling interval, 1 s to 30 s. Services can override it. Default: 10 s.
     #[prost(message, optional, tag = "1")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
     /// Default: periodic.
@@ -1914,67 +1920,68 @@ pub struct MonitoringConfig {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NetworkingConfig {
-    /// Where services have their virtual addresses: ADDRESS/BITS, /8 to /28; default 10.254.0.0/16. A change gives every
-    /// service outside it another address.
+    /// CIDR range for service virtual IPs, from /8 to /28. When the range changes, services outside the new range get new
+    /// addresses. Default: 10.254.0.0/16.
     #[prost(string, tag = "1")]
     pub service_addresses: ::prost::alloc::string::String,
 }
-/// How instances come to nodes. score = priority × w₁ + resources × w₂ + constraints × w₃.
+/// How instances are placed on nodes. score = priority × w₁ + resources × w₂ + constraints × w₃.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchedulingConfig {
-    /// Of services that do not say; default: spread.
+    /// Strategy for services that do not specify one. Default: spread.
     #[prost(enumeration = "Strategy", tag = "1")]
     pub strategy: i32,
-    /// Of the terms of the score.
+    /// Weights of the score terms.
     #[prost(message, optional, tag = "2")]
     pub weights: ::core::option::Option<ScoreWeights>,
-    /// Below this difference of priorities nobody gives way: 1 to 100, default 10.
+    /// Minimum priority difference required for preemption, from 1 to 100. Default: 10.
     #[prost(uint32, optional, tag = "3")]
     pub preemption_gap: ::core::option::Option<u32>,
-    /// When the cluster rebalances itself.
+    /// Automatic rebalancing settings.
     #[prost(message, optional, tag = "4")]
     pub rebalance: ::core::option::Option<RebalanceConfig>,
 }
-/// Decimal numbers, 0 to 10^15 with at most three decimals; exponentially apart by default.
+/// Decimal numbers from 0 to 10^15, with at most three decimal places. The defaults differ by orders of magnitude.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScoreWeights {
-    /// Default 1000000000000. The same on every node: it orders the queue.
+    /// Weight of the priority, which is the same on every node and only orders the queue. Default: 1000000000000.
     #[prost(string, tag = "1")]
     pub priority: ::prost::alloc::string::String,
-    /// Default 1. What the strategy says.
+    /// Weight of the strategy's score. Default: 1.
     #[prost(string, tag = "2")]
     pub resources: ::prost::alloc::string::String,
-    /// Default 1000000. Soft rules: preferences, weighted affinity.
+    /// Weight of soft rules: preferences and weighted affinities. Default: 1000000.
     #[prost(string, tag = "3")]
     pub constraints: ::prost::alloc::string::String,
-    /// Default 0: measured utilisation decides only among nodes that score alike; else this much of it is added to what the
-    /// strategy says, which under spread is 1 for each instance of the service on the node.
+    /// Weight with which measured utilization is added to the strategy's score (for spread, that score is 1 for each
+    /// instance of the service on the node). With the default of 0, utilization only breaks ties.
     #[prost(string, tag = "4")]
     pub utilisation: ::prost::alloc::string::String,
 }
-/// When the cluster rebalances itself.
+/// Automatic rebalancing settings.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebalanceConfig {
-    /// After a node has joined or come back, and at the interval; default false.
+    /// Rebalance periodically and after a node joins or rejoins. Default: false.
     #[prost(bool, optional, tag = "1")]
     pub enabled: ::core::option::Option<bool>,
-    /// At least 10 s; default 10 min.
+    /// At least 10 s. Default: 10 min.
     #[prost(message, optional, tag = "2")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// A move that gains less is not made: of load, percent of a node; of spread, one instance is 100. Default 10.
+    /// Minimum gain required for a move. Load gains are measured as a percentage of a node; for spread, one instance
+    /// counts as 100. Default: 10.
     #[prost(uint32, optional, tag = "3")]
     pub min_gain_percent: ::core::option::Option<u32>,
-    /// Moves under way at a time, at least 1; default 5.
+    /// Maximum number of concurrent moves, at least 1. Default: 5.
     #[prost(uint32, optional, tag = "4")]
     pub max_moves: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterConfigRequest {
-    /// How fresh.
+    /// The consistency level of the read.
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
@@ -1982,16 +1989,16 @@ pub struct GetClusterConfigRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetClusterConfigResponse {
-    /// What was set.
+    /// The configured settings.
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<ClusterConfig>,
-    /// What holds, defaults written out.
+    /// The effective settings, including defaults.
     #[prost(message, optional, tag = "2")]
     pub effective: ::core::option::Option<ClusterConfig>,
-    /// For conditional writes.
+    /// The etag for conditional writes.
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
-    /// The rebalancing under way, if there is one.
+    /// The rebalance in progress, if any.
     #[prost(message, optional, tag = "4")]
     pub rebalance: ::core::option::Option<RebalanceRun>,
 }
@@ -1999,20 +2006,20 @@ pub struct GetClusterConfigResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateClusterConfigRequest {
-    /// Replaces what is set. Required.
+    /// Replaces the configured settings. Required.
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<ClusterConfig>,
-    /// Refused with ABORTED when the config has changed since; empty = not checked.
+    /// If set, the call fails with ABORTED if the configuration has changed since this etag was returned.
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
-    /// A repeat with the same id is answered as the first was.
+    /// Idempotency key. A retry with the same ID returns the original response.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
-    /// Only checked.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
-    /// The settings to change, such as scheduling.strategy; all others stay as they are. One that is named here and absent
-    /// in config follows the default again. Absent, empty or "*" = all settings are replaced.
+    /// The settings to change, such as scheduling.strategy. All others are left unchanged. A setting that is listed here
+    /// but unset in config reverts to its default. If the mask is unset, empty or "*", all settings are replaced.
     #[prost(message, optional, tag = "5")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
@@ -2020,47 +2027,47 @@ pub struct UpdateClusterConfigRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateClusterConfigResponse {
-    /// What is set now.
+    /// The configured settings after the update.
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<ClusterConfig>,
-    /// What holds now.
+    /// The effective settings after the update.
     #[prost(message, optional, tag = "2")]
     pub effective: ::core::option::Option<ClusterConfig>,
-    /// Of the new config.
+    /// The etag of the new configuration.
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
 }
-/// A rebalancing under way.
+/// A rebalance in progress.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebalanceRun {
-    /// What for.
+    /// The goal of the rebalance.
     #[prost(enumeration = "RebalanceGoal", tag = "1")]
     pub goal: i32,
-    /// Id of the only service that is moved; empty = all.
+    /// If set, only the service with this ID is rebalanced.
     #[prost(string, tag = "2")]
     pub service_id: ::prost::alloc::string::String,
-    /// Who asked for it, or what happened.
+    /// The user or event that triggered the rebalance.
     #[prost(string, tag = "3")]
     pub cause: ::prost::alloc::string::String,
-    /// When it began.
+    /// When the rebalance started.
     #[prost(message, optional, tag = "4")]
     pub started_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Begun so far.
+    /// Number of moves started so far.
     #[prost(uint32, tag = "5")]
     pub moves: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebalanceRequest {
-    /// Only tells the moves.
+    /// Return the planned moves without making them.
     #[prost(bool, tag = "1")]
     pub dry_run: bool,
-    /// Id or name of the only service to move; empty = all.
+    /// If set, only the service with this ID or name is rebalanced.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// What for.
+    /// The goal of the rebalance.
     #[prost(enumeration = "RebalanceGoal", tag = "3")]
     pub goal: i32,
-    /// A repeat with the same id is answered as the first was.
+    /// Idempotency key. A retry with the same ID returns the original response.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
 }
@@ -2068,46 +2075,46 @@ pub struct RebalanceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebalanceResponse {
-    /// In the order in which they would be made.
+    /// The planned moves, in order.
     #[prost(message, repeated, tag = "1")]
     pub moves: ::prost::alloc::vec::Vec<RebalanceMove>,
-    /// The rebalancing under way, if there is one.
+    /// The rebalance in progress, if any.
     #[prost(message, optional, tag = "2")]
     pub run: ::core::option::Option<RebalanceRun>,
 }
-/// An instance is replaced by one elsewhere.
+/// Replaces an instance with a new one on another node.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebalanceMove {
-    /// Id of the instance that is replaced.
+    /// ID of the instance being replaced.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Service and slot.
+    /// Instance name, which consists of the service name and the slot.
     #[prost(string, tag = "2")]
     pub instance_name: ::prost::alloc::string::String,
-    /// Id of its service.
+    /// ID of its service.
     #[prost(string, tag = "3")]
     pub service_id: ::prost::alloc::string::String,
-    /// Id of the node that it leaves.
+    /// ID of the source node.
     #[prost(string, tag = "4")]
     pub from_node_id: ::prost::alloc::string::String,
-    /// Name of that node.
+    /// Name of the source node.
     #[prost(string, tag = "5")]
     pub from_node_name: ::prost::alloc::string::String,
-    /// Id of the node where the new instance starts.
+    /// ID of the destination node.
     #[prost(string, tag = "6")]
     pub to_node_id: ::prost::alloc::string::String,
-    /// Name of that node.
+    /// Name of the destination node.
     #[prost(string, tag = "7")]
     pub to_node_name: ::prost::alloc::string::String,
-    /// As RebalanceConfig.min_gain_percent counts it.
+    /// The gain, measured as for RebalanceConfig.min_gain_percent.
     #[prost(uint32, tag = "8")]
     pub gain_percent: u32,
-    /// What gets better.
+    /// What the move improves.
     #[prost(string, tag = "9")]
     pub reason: ::prost::alloc::string::String,
-    /// The new instance is Ready before the old one stops.
+    /// Whether the new instance becomes Ready before the old one stops.
     #[prost(bool, tag = "10")]
     pub start_first: bool,
 }
@@ -2115,7 +2122,7 @@ pub struct RebalanceMove {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopRebalanceRequest {
-    /// A repeat with the same id is answered as the first was.
+    /// Idempotency key. A retry with the same ID returns the original response.
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
 }
@@ -2123,11 +2130,11 @@ pub struct StopRebalanceRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopRebalanceResponse {
-    /// There was one under way.
+    /// Whether a rebalance was in progress.
     #[prost(bool, tag = "1")]
     pub stopped: bool,
 }
-/// One master.
+/// A master in the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
     /// Derived from the name.
@@ -2136,26 +2143,26 @@ pub struct Member {
     /// Unique among the masters (skein-master run --name).
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// host:port of its API; empty until it has announced it.
+    /// API address (host:port). Empty until the master has announced it.
     #[prost(string, tag = "3")]
     pub api_address: ::prost::alloc::string::String,
-    /// host:port where the other masters reach it.
+    /// Address (host:port) at which the other masters reach it.
     #[prost(string, tag = "4")]
     pub cluster_address: ::prost::alloc::string::String,
-    /// Whether it votes.
+    /// Voter or learner.
     #[prost(enumeration = "MemberRole", tag = "5")]
     pub role: i32,
-    /// Leads, as the asked master sees it.
+    /// Whether this member is the leader, as seen by the responding master.
     #[prost(bool, tag = "6")]
     pub leader: bool,
-    /// Last log index known to be on the member; only the leader knows this of others.
+    /// The last log index known to be replicated on the member. Only the leader knows this for other members.
     #[prost(uint64, optional, tag = "7")]
     pub matched_index: ::core::option::Option<u64>,
-    /// At the last comparison its state differed from that of the majority; only the leader knows this.
+    /// Whether the member's state differed from the majority at the last comparison. Only the leader knows this.
     #[prost(bool, tag = "8")]
     pub state_differs: bool,
-    /// How long the member takes to answer a heartbeat, averaged over the last few; only the leader knows this. Absent when
-    /// it has answered none for 10 seconds.
+    /// Heartbeat round-trip time, averaged over the last few heartbeats. Only the leader knows this. Unset if the member
+    /// has not responded for 10 seconds.
     #[prost(message, optional, tag = "9")]
     pub round_trip: ::core::option::Option<::prost_types::Duration>,
 }
@@ -2167,54 +2174,55 @@ pub struct GetStatusRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStatusResponse {
-    /// Empty until the cluster has been formed.
+    /// Empty until the cluster has been bootstrapped.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// Name of the asked master.
+    /// Name of the responding master.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Empty when none is known.
+    /// Name of the leader. Empty if the leader is unknown.
     #[prost(string, tag = "3")]
     pub leader: ::prost::alloc::string::String,
-    /// Raft term; grows with each election.
+    /// The Raft term, which increases with each election.
     #[prost(uint64, tag = "4")]
     pub term: u64,
-    /// Last entry in the log of the asked master.
+    /// Index of the last entry in the responding master's log.
     #[prost(uint64, tag = "5")]
     pub last_log_index: u64,
-    /// Last entry it applied; also the revision of its stale answers.
+    /// Index of the last applied entry, which is also the revision of this master's stale reads.
     #[prost(uint64, tag = "6")]
     pub applied_index: u64,
-    /// Last entry in its snapshot.
+    /// Index of the last entry in this master's snapshot.
     #[prost(uint64, tag = "7")]
     pub snapshot_index: u64,
-    /// As the asked master knows them.
+    /// The members, as seen by the responding master.
     #[prost(message, repeated, tag = "8")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// Of the asked master.
+    /// Version of the responding master.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
-    /// The asked master belongs to no cluster: it was started without initial masters, and waits for AddMaster at a
-    /// member of a cluster. Until then it can change nothing and knows nothing.
+    /// The responding master does not belong to a cluster. It was started without initial masters and is waiting for an
+    /// AddMaster call to an existing member. Until then, it has no state and cannot make changes.
     #[prost(bool, tag = "10")]
     pub waits_to_be_added: bool,
-    /// The highest feature level that the asked master supports. 0 = it runs version 0.1, which has level 1.
+    /// The highest feature level that the responding master supports. 0 means version 0.1, which supports level 1.
     #[prost(uint32, tag = "11")]
     pub supported_level: u32,
-    /// The feature level of the cluster. Calls that need a higher one are refused with UPGRADE_INCOMPLETE.
+    /// The cluster's feature level. Calls that require a higher level are rejected with UPGRADE_INCOMPLETE.
     #[prost(uint32, tag = "12")]
     pub level: u32,
-    /// What has to happen before the cluster rises to the level of the asked master; empty = it has risen.
+    /// What must happen before the cluster is upgraded to the responding master's level. Empty if the upgrade is complete.
     #[prost(string, tag = "13")]
     pub upgrade_waits_for: ::prost::alloc::string::String,
-    /// The state was restored from a backup, and the masters start, stop and move nothing until
-    /// BackupService.FinishRecovery.
+    /// The state was restored from a backup, and the masters do not start, stop or move anything until
+    /// BackupService.FinishRecovery is called.
     #[prost(bool, tag = "20")]
     pub recovery_open: bool,
-    /// The masters are locked: one that starts waits for `skein cluster unlock`.
+    /// The masters are locked, so a master that starts waits for `skein cluster unlock`.
     #[prost(bool, tag = "21")]
     pub is_locked: bool,
-    /// Of the asked master (skein-master run --election-timeout). Heartbeats must be answered within half of it.
+    /// The responding master's election timeout (skein-master run --election-timeout). Heartbeats must be acknowledged
+    /// within half of this time.
     #[prost(message, optional, tag = "22")]
     pub election_timeout: ::core::option::Option<::prost_types::Duration>,
 }
@@ -2225,10 +2233,10 @@ pub struct AddMasterRequest {
     /// Name that the new master was started with. Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// host:port of its API.
+    /// API address (host:port) of the new master.
     #[prost(string, tag = "2")]
     pub api_address: ::prost::alloc::string::String,
-    /// host:port of its cluster port.
+    /// Cluster address (host:port) of the new master.
     #[prost(string, tag = "3")]
     pub cluster_address: ::prost::alloc::string::String,
 }
@@ -2236,7 +2244,7 @@ pub struct AddMasterRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AddMasterResponse {
-    /// With the new one.
+    /// All members, including the new one.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
@@ -2252,10 +2260,10 @@ pub struct RemoveMasterRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveMasterResponse {
-    /// Those that are left.
+    /// The remaining members.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// The master was a member. False = there was none of this name, and nothing was changed.
+    /// Whether the master was a member. If false, no master had this name and nothing changed.
     #[prost(bool, tag = "2")]
     pub removed: bool,
 }
@@ -2263,7 +2271,7 @@ pub struct RemoveMasterResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeadershipRequest {
-    /// Empty = the voter that is furthest.
+    /// Name of the new leader. Default: the most up-to-date voter.
     #[prost(string, tag = "1")]
     pub to: ::prost::alloc::string::String,
 }
@@ -2271,18 +2279,18 @@ pub struct TransferLeadershipRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeadershipResponse {
-    /// Who leads now.
+    /// Name of the current leader.
     #[prost(string, tag = "1")]
     pub leader: ::prost::alloc::string::String,
 }
-/// How measurements are spread over time.
+/// How samples are distributed over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Sampling {
     Unspecified = 0,
-    /// At the interval, up to a tenth sooner or later.
+    /// At the configured interval, with up to 10% jitter in either direction.
     Periodic = 1,
-    /// At any time, at the interval on average (a Poisson process), at most 40 s apart.
+    /// At random times that average to the configured interval (a Poisson process), at most 40 s apart.
     Random = 2,
 }
 impl Sampling {
@@ -2307,15 +2315,15 @@ impl Sampling {
         }
     }
 }
-/// What is to be gained.
+/// The goal of a rebalance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RebalanceGoal {
-    /// As EVEN.
+    /// Defaults to EVEN.
     Unspecified = 0,
-    /// Each service spread as it asks, and the load even over the nodes.
+    /// Spread each service according to its placement rules, and even out the load across nodes.
     Even = 1,
-    /// Nodes emptied that others have room for.
+    /// Empty the nodes whose instances fit on other nodes.
     Consolidate = 2,
 }
 impl RebalanceGoal {
@@ -2340,14 +2348,14 @@ impl RebalanceGoal {
         }
     }
 }
-/// Part a member takes in consensus.
+/// A member's role in consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MemberRole {
     Unspecified = 0,
     /// Receives the log and votes.
     Voter = 1,
-    /// Receives the log, does not vote.
+    /// Receives the log but does not vote.
     Learner = 2,
 }
 impl MemberRole {
@@ -2383,7 +2391,7 @@ pub mod cluster_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The masters themselves.
+    /// Manages the masters and cluster-wide settings.
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2453,7 +2461,8 @@ pub mod cluster_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Members and health of the control plane as the asked master sees it. Answers without a leader too.
+        /// Returns the members and health of the control plane, as seen by the master that receives the request. Works even
+        /// without a leader.
         pub async fn get_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStatusRequest>,
@@ -2463,8 +2472,8 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetStatus", request.into_request()).await
         }
-        /// Adds a master that was started without --initial-masters: first as learner, then, when it has caught up, as
-        /// voter. Answers when it votes.
+        /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
+        /// has caught up. The call returns after the promotion.
         pub async fn add_master(
             &mut self,
             request: impl tonic::IntoRequest<super::AddMasterRequest>,
@@ -2474,7 +2483,7 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/AddMaster", request.into_request()).await
         }
-        /// Removes a master from the members. FAILED_PRECONDITION for the last voter.
+        /// Removes a master from the cluster. Fails with FAILED_PRECONDITION for the last voter.
         pub async fn remove_master(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMasterRequest>,
@@ -2484,7 +2493,7 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/RemoveMaster", request.into_request()).await
         }
-        /// Hands leadership to another voter.
+        /// Transfers leadership to another voter.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
@@ -2494,7 +2503,7 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/TransferLeadership", request.into_request()).await
         }
-        /// Settings of the whole cluster: what was set, and what holds.
+        /// Returns the cluster-wide settings, both as configured and as they are in effect.
         pub async fn get_cluster_config(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterConfigRequest>,
@@ -2504,7 +2513,7 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetClusterConfig", request.into_request()).await
         }
-        /// Replaces what is set; everything absent follows the defaults again.
+        /// Replaces the configured settings. Unset fields revert to their defaults.
         pub async fn update_cluster_config(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateClusterConfigRequest>,
@@ -2514,9 +2523,9 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/UpdateClusterConfig", request.into_request()).await
         }
-        /// Moves instances to where they do better, a few at a time, until no move is worth it. Answers at once with the moves
-        /// as they are foreseen; what happens meanwhile changes them. FAILED_PRECONDITION when a rebalancing with another aim
-        /// is under way.
+        /// Moves instances to better nodes, a few at a time, until no move is worthwhile. Returns immediately with the planned
+        /// moves, which can change as the cluster changes. Fails with FAILED_PRECONDITION if a rebalance with a different goal
+        /// is in progress.
         pub async fn rebalance(
             &mut self,
             request: impl tonic::IntoRequest<super::RebalanceRequest>,
@@ -2526,7 +2535,7 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/Rebalance", request.into_request()).await
         }
-        /// Begins no further move.
+        /// Stops the rebalance from starting further moves.
         pub async fn stop_rebalance(
             &mut self,
             request: impl tonic::IntoRequest<super::StopRebalanceRequest>,
@@ -2551,7 +2560,8 @@ pub mod cluster_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServiceServer.
     #[async_trait]
     pub trait ClusterService: std::marker::Send + std::marker::Sync + 'static {
-        /// Members and health of the control plane as the asked master sees it. Answers without a leader too.
+        /// Returns the members and health of the control plane, as seen by the master that receives the request. Works even
+        /// without a leader.
         async fn get_status(
             &self,
             request: tonic::Request<super::GetStatusRequest>,
@@ -2559,8 +2569,8 @@ pub mod cluster_service_server {
             tonic::Response<super::GetStatusResponse>,
             tonic::Status,
         >;
-        /// Adds a master that was started without --initial-masters: first as learner, then, when it has caught up, as
-        /// voter. Answers when it votes.
+        /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
+        /// has caught up. The call returns after the promotion.
         async fn add_master(
             &self,
             request: tonic::Request<super::AddMasterRequest>,
@@ -2568,7 +2578,7 @@ pub mod cluster_service_server {
             tonic::Response<super::AddMasterResponse>,
             tonic::Status,
         >;
-        /// Removes a master from the members. FAILED_PRECONDITION for the last voter.
+        /// Removes a master from the cluster. Fails with FAILED_PRECONDITION for the last voter.
         async fn remove_master(
             &self,
             request: tonic::Request<super::RemoveMasterRequest>,
@@ -2576,7 +2586,7 @@ pub mod cluster_service_server {
             tonic::Response<super::RemoveMasterResponse>,
             tonic::Status,
         >;
-        /// Hands leadership to another voter.
+        /// Transfers leadership to another voter.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
@@ -2584,7 +2594,7 @@ pub mod cluster_service_server {
             tonic::Response<super::TransferLeadershipResponse>,
             tonic::Status,
         >;
-        /// Settings of the whole cluster: what was set, and what holds.
+        /// Returns the cluster-wide settings, both as configured and as they are in effect.
         async fn get_cluster_config(
             &self,
             request: tonic::Request<super::GetClusterConfigRequest>,
@@ -2592,7 +2602,7 @@ pub mod cluster_service_server {
             tonic::Response<super::GetClusterConfigResponse>,
             tonic::Status,
         >;
-        /// Replaces what is set; everything absent follows the defaults again.
+        /// Replaces the configured settings. Unset fields revert to their defaults.
         async fn update_cluster_config(
             &self,
             request: tonic::Request<super::UpdateClusterConfigRequest>,
@@ -2600,9 +2610,9 @@ pub mod cluster_service_server {
             tonic::Response<super::UpdateClusterConfigResponse>,
             tonic::Status,
         >;
-        /// Moves instances to where they do better, a few at a time, until no move is worth it. Answers at once with the moves
-        /// as they are foreseen; what happens meanwhile changes them. FAILED_PRECONDITION when a rebalancing with another aim
-        /// is under way.
+        /// Moves instances to better nodes, a few at a time, until no move is worthwhile. Returns immediately with the planned
+        /// moves, which can change as the cluster changes. Fails with FAILED_PRECONDITION if a rebalance with a different goal
+        /// is in progress.
         async fn rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
@@ -2610,7 +2620,7 @@ pub mod cluster_service_server {
             tonic::Response<super::RebalanceResponse>,
             tonic::Status,
         >;
-        /// Begins no further move.
+        /// Stops the rebalance from starting further moves.
         async fn stop_rebalance(
             &self,
             request: tonic::Request<super::StopRebalanceRequest>,
@@ -2619,7 +2629,7 @@ pub mod cluster_service_server {
             tonic::Status,
         >;
     }
-    /// The masters themselves.
+    /// Manages the masters and cluster-wide settings.
     #[derive(Debug)]
     pub struct ClusterServiceServer<T> {
         inner: Arc<T>,
@@ -2766,99 +2776,106 @@ pub mod cluster_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// How requests to a service are shared among its instances; a change needs no restart of any.
+/// How requests are distributed across a service's instances. Changing the policy does not restart instances.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BalancePolicy {
-    /// Absent = tcp.
+    /// Default: tcp.
     #[prost(enumeration = "BalanceMode", tag = "1")]
     pub mode: i32,
-    /// Absent = least requests.
+    /// Default: least requests.
     #[prost(enumeration = "BalanceAlgorithm", tag = "2")]
     pub algorithm: i32,
-    /// What consistent hashing goes by; absent = the client's address. Nothing to other algorithms.
+    /// The key for consistent hashing; ignored by other algorithms. Default: the client address.
     #[prost(message, optional, tag = "3")]
     pub hash_by: ::core::option::Option<HashBy>,
-    /// Failures in a row that take an instance out for a while; absent = 5, 0 = never. Never more than half are out.
+    /// Number of consecutive failures after which an instance is temporarily ejected. At most half of the instances are
+    /// ejected at a time. Default: 5. 0 disables ejection.
     #[prost(uint32, optional, tag = "4")]
     pub ejection_failures: ::core::option::Option<u32>,
-    /// How long the first time, n times as long the n-th time; absent = 30 s.
+    /// Base ejection time. The nth ejection lasts n times as long. Default: 30 s.
     #[prost(message, optional, tag = "5")]
     pub ejection_time: ::core::option::Option<::prost_types::Duration>,
-    /// An instance that joins others gets its full share within this time; absent = 10 s, 0 = at once.
+    /// Time over which an instance that joins existing ones ramps up to its full share. Default: 10 s. 0 disables slow
+    /// start.
     #[prost(message, optional, tag = "6")]
     pub slow_start: ::core::option::Option<::prost_types::Duration>,
-    /// Requests in flight (in mode tcp: connections) from one node to one instance; absent = 10000.
+    /// Maximum in-flight requests (connections in tcp mode) from one node to one instance. Default: 10000.
     #[prost(uint32, optional, tag = "7")]
     pub max_in_flight: ::core::option::Option<u32>,
-    /// Requests that wait on one node for an instance; more are refused at once. Absent = 1000.
+    /// Maximum requests queued on one node while waiting for an instance. Further requests are rejected immediately.
+    /// Default: 1000.
     #[prost(uint32, optional, tag = "8")]
     pub max_pending: ::core::option::Option<u32>,
-    /// Tries after the first, at most 3, within a budget of 20 % of all requests; absent = 2. A request is sent again only
-    /// when no instance has seen it, or when it is idempotent and has no body.
+    /// Number of retries, at most 3, within a retry budget of 20% of all requests. A request is retried only if no
+    /// instance has received it, or if it is idempotent and has no body. Default: 2.
     #[prost(uint32, optional, tag = "9")]
     pub retries: ::core::option::Option<u32>,
-    /// To a connection with an instance, and to a free instance; absent = 2 s.
+    /// Timeout for connecting to an instance, and for waiting for an instance to become available. Default: 2 s.
     #[prost(message, optional, tag = "10")]
     pub connect_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// To the head of the answer; absent = 60 s.
+    /// Timeout for receiving the response headers. Default: 60 s.
     #[prost(message, optional, tag = "11")]
     pub request_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Of a connection on which nothing moves; absent = 5 min.
+    /// Timeout for idle connections. Default: 5 min.
     #[prost(message, optional, tag = "12")]
     pub idle_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// What is under way when an instance is to stop has this long before it is stopped; absent = 10 s.
+    /// How long in-flight requests have to complete before an instance is stopped. Default: 10 s.
     #[prost(message, optional, tag = "13")]
     pub drain_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// What instances speak in mode http; absent = HTTP/1.1.
+    /// The protocol that instances use in http mode. Default: HTTP/1.1.
     #[prost(enumeration = "Upstream", tag = "30")]
     pub upstream: i32,
-    /// In mode tcp: an instance is told the client's address in front of each connection (PROXY protocol, version 2).
+    /// In tcp mode, sends the client address to the instance at the start of each connection (PROXY protocol version 2).
     #[prost(bool, tag = "31")]
     pub send_proxy: bool,
-    /// Ranges of addresses (10.0.0.0/8, fd00::/8, or one address), at most 64. Who connects from there must begin with the
-    /// PROXY protocol, version 2, and is taken for the client it names; for others nothing changes. It is said before the
-    /// first request, so services that share a port by routes must have the same ranges.
+    /// Up to 64 address ranges (10.0.0.0/8, fd00::/8, or a single address) of trusted proxies. Connections from these
+    /// ranges must start with a PROXY protocol version 2 header, which supplies the client address. Other connections are
+    /// unaffected. The header precedes the first request, so services that share a port through routes must use the same
+    /// ranges.
     #[prost(string, repeated, tag = "32")]
     pub proxy_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Weights of instances by the node they are on: the first that matches holds, else 100. Share = weight / sum of
-    /// weights. At most 64. A change restarts nothing.
+    /// Up to 64 instance weights, selected by node. The first match applies, and the default weight is 100. An instance's
+    /// share is its weight divided by the sum of all weights. Changing weights does not restart instances.
     #[prost(message, repeated, tag = "33")]
     pub weights: ::prost::alloc::vec::Vec<NodeWeight>,
-    /// Of all requests the part, in thousandths, that canaries get together while they wait to be promoted; 0 = none,
-    /// 1000 = all. Absent = as weights say.
+    /// Share of all requests, in thousandths, that goes to the canaries while they await promotion: from 0 (none) to 1000
+    /// (all). If unset, the normal weights apply.
     #[prost(uint32, optional, tag = "34")]
     pub canary_permille: ::core::option::Option<u32>,
-    /// Absent = balancers go by readiness and by failures of requests.
+    /// Active health check. If unset, load balancers rely on readiness and request failures.
     #[prost(message, optional, tag = "35")]
     pub check: ::core::option::Option<ActiveCheck>,
-    /// A request waits this long while the service has no instance at all (scale from zero), at most 10 min;
-    /// absent = connect_timeout. How many may wait says max_pending.
+    /// How long a request waits while the service has no instances (scale from zero), at most 10 min. max_pending limits
+    /// the number of waiting requests. Default: connect_timeout.
     #[prost(message, optional, tag = "36")]
     pub hold_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// A client goes back to the instance it had within this time, as long as that is well and has room: in mode http by
-    /// a cookie (skein-<service>), the same on every node; in mode tcp and for UDP by its address, each node for itself. At least 1 s;
-    /// absent = no.
+    /// Session affinity. Within this duration, a client returns to the same instance as long as that instance is healthy
+    /// and has capacity. In http mode, this uses a cookie (skein-<service>) that works across nodes. In tcp mode and for
+    /// UDP, each node tracks client addresses separately. At least 1 s. Default: disabled.
     #[prost(message, optional, tag = "37")]
     pub affinity: ::core::option::Option<::prost_types::Duration>,
-    /// Who is near gets requests first: up to 8 in flight per instance from one node, and beyond that 4 times as many as
-    /// instances elsewhere have, by weight. Absent = all are alike. Not with consistent hashing.
+    /// Prefers nearby instances. Each receives up to 8 in-flight requests from a node, and beyond that, 4 times as many as
+    /// remote instances, adjusted by weight. Cannot be combined with consistent hashing. Default: no preference.
     #[prost(enumeration = "Prefer", tag = "38")]
     pub prefer: i32,
-    /// Of nodes, for same zone; empty = zone. An instance on a node without it is near to nobody.
+    /// The node label that identifies a zone. Instances on nodes without this label are never considered nearby. Default:
+    /// zone.
     #[prost(string, tag = "39")]
     pub zone_label: ::prost::alloc::string::String,
-    /// Every node's agent writes a line of JSON for each request (tcp: connection; UDP: source), where --access-log says.
+    /// Each node's agent writes one JSON line per request (per connection for tcp, per source for UDP) to its --access-log
+    /// destination.
     #[prost(bool, tag = "40")]
     pub access_log: bool,
-    /// Front balancers that speak HTTP, as ranges of addresses, at most 64: what they say in X-Forwarded-Proto and
-    /// X-Forwarded-Host is passed on. Of others it is replaced by what the balancer sees.
+    /// Up to 64 address ranges of trusted HTTP proxies. Their X-Forwarded-Proto and X-Forwarded-Host headers are passed
+    /// through. For other clients, the load balancer overwrites these headers.
     #[prost(string, repeated, tag = "41")]
     pub forwarded_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Connections of clients to one node, on the service's own ports (not on those it shares by routes); more are ended at
-    /// once. Absent = 15000.
+    /// Maximum client connections per node on the service's own ports (excluding ports shared through routes). Further
+    /// connections are closed immediately. Default: 15000.
     #[prost(uint32, optional, tag = "42")]
     pub max_connections: ::core::option::Option<u32>,
-    /// Of a request's body, in mode http and by routes; a larger one is answered with 413. Absent = any size.
+    /// Maximum request body size in http mode and for routes. Larger requests are rejected with status 413. Default:
+    /// unlimited.
     #[prost(uint64, optional, tag = "43")]
     pub max_body_bytes: ::core::option::Option<u64>,
 }
@@ -2867,72 +2884,73 @@ pub struct BalancePolicy {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeWeight {
-    /// Name of a node's label, without the prefix `node.labels.`.
+    /// Name of a node label, without the `node.labels.` prefix.
     #[prost(string, tag = "1")]
     pub label: ::prost::alloc::string::String,
     /// The value that the label must have.
     #[prost(string, tag = "2")]
     pub value: ::prost::alloc::string::String,
-    /// At most 1000000; 0 = no new requests.
+    /// At most 1000000. With 0, the instances receive no new requests.
     #[prost(uint32, tag = "3")]
     pub weight: u32,
 }
-/// Each node's balancer looks by itself whether instances are well. Never more than half of them are out.
+/// An active health check that each node's load balancer runs independently. At most half of the instances are ejected
+/// at a time.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ActiveCheck {
-    /// A GET of it must be answered with a status below 400; empty = a connection is enough.
+    /// A GET request for this path must return a status below 400. If empty, a successful connection passes the check.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// Absent = 2 s; at least 100 ms.
+    /// At least 100 ms. Default: 2 s.
     #[prost(message, optional, tag = "2")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// Absent = 1 s.
+    /// Default: 1 s.
     #[prost(message, optional, tag = "3")]
     pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Failed checks in a row that take an instance out; absent = 3.
+    /// Number of consecutive failed checks that eject an instance. Default: 3.
     #[prost(uint32, optional, tag = "4")]
     pub fall: ::core::option::Option<u32>,
-    /// Good ones in a row that bring it back; absent = 2.
+    /// Number of consecutive successful checks that restore an instance. Default: 2.
     #[prost(uint32, optional, tag = "5")]
     pub rise: ::core::option::Option<u32>,
 }
-/// What makes two requests alike.
+/// The hash key for consistent hashing.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashBy {
-    /// In mode tcp only the source.
+    /// In tcp mode, only `source` is supported.
     #[prost(oneof = "hash_by::By", tags = "1, 2, 3, 4")]
     pub by: ::core::option::Option<hash_by::By>,
 }
 /// Nested message and enum types in `HashBy`.
 pub mod hash_by {
-    /// In mode tcp only the source.
+    /// In tcp mode, only `source` is supported.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum By {
         /// The client's address.
         #[prost(bool, tag = "1")]
         Source(bool),
-        /// A header's value; a request without it is shared out at random.
+        /// The value of this header. Requests without it are distributed randomly.
         #[prost(string, tag = "2")]
         Header(::prost::alloc::string::String),
-        /// A cookie's value; a request without it is shared out at random.
+        /// The value of this cookie. Requests without it are distributed randomly.
         #[prost(string, tag = "3")]
         Cookie(::prost::alloc::string::String),
-        /// The path, without the query.
+        /// The path, without the query string.
         #[prost(bool, tag = "4")]
         Path(bool),
     }
 }
-/// What near means.
+/// Which instances are considered nearby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Prefer {
-    /// All are alike.
+    /// No preference.
     Unspecified = 0,
-    /// On the balancer's own node.
+    /// Instances on the same node as the load balancer.
     LocalNode = 1,
-    /// On a node with the same value of the zone label.
+    /// Instances on nodes with the same zone label value.
     SameZone = 2,
 }
 impl Prefer {
@@ -2957,15 +2975,15 @@ impl Prefer {
         }
     }
 }
-/// What the balancer understands of what it forwards.
+/// The protocol layer at which the load balancer operates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum BalanceMode {
-    /// Tcp.
+    /// Defaults to TCP.
     Unspecified = 0,
-    /// A connection goes to one instance, whatever it carries.
+    /// Each connection is forwarded to one instance, regardless of its content.
     Tcp = 1,
-    /// Every request is shared out.
+    /// Each request is balanced individually.
     Http = 2,
 }
 impl BalanceMode {
@@ -2990,15 +3008,15 @@ impl BalanceMode {
         }
     }
 }
-/// What instances speak.
+/// The protocol that instances use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Upstream {
-    /// HTTP/1.1.
+    /// Defaults to HTTP/1.1.
     Unspecified = 0,
     /// HTTP/1.1.
     Http1 = 1,
-    /// HTTP/2 without TLS and without asking first: gRPC.
+    /// Cleartext HTTP/2 with prior knowledge, as used by gRPC.
     H2c = 2,
 }
 impl Upstream {
@@ -3023,21 +3041,21 @@ impl Upstream {
         }
     }
 }
-/// Which instance takes the next request.
+/// How the instance for each request is selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum BalanceAlgorithm {
-    /// Least requests.
+    /// Defaults to least requests.
     Unspecified = 0,
-    /// One after the other, by weight and evenly interleaved.
+    /// Weighted round robin, evenly interleaved.
     RoundRobin = 1,
-    /// By weight, each request for itself.
+    /// Weighted random selection for each request.
     Random = 2,
-    /// Of two drawn by weight the one with fewer requests in flight.
+    /// Picks two instances at random by weight and selects the one with fewer in-flight requests.
     LeastRequests = 3,
-    /// Of three drawn by weight the quickest that is not hot.
+    /// Picks three instances at random by weight and selects the fastest one that is not overloaded.
     Adaptive = 4,
-    /// The same key goes to the same instance as long as that has room.
+    /// Requests with the same key go to the same instance as long as it has capacity.
     ConsistentHash = 5,
 }
 impl BalanceAlgorithm {
@@ -3068,74 +3086,74 @@ impl BalanceAlgorithm {
         }
     }
 }
-/// A machine with an agent.
+/// A machine that runs an agent.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Node {
-    /// Chosen by the agent at its first start.
+    /// Generated by the agent on first start.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// What the agent said of the machine.
+    /// The machine's properties, as reported by the agent.
     #[prost(message, optional, tag = "2")]
     pub description: ::core::option::Option<NodeDescription>,
-    /// Set through the API; wins over the agent's label of the same name.
+    /// Labels set through the API. They override agent labels with the same name.
     #[prost(map = "string, string", tag = "3")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// What users allow; changed by UpdateNode.
+    /// The scheduling availability, set with UpdateNode.
     #[prost(enumeration = "Availability", tag = "4")]
     pub availability: i32,
-    /// Whether its agent is heard.
+    /// Whether the agent is sending heartbeats.
     #[prost(enumeration = "Liveness", tag = "5")]
     pub liveness: i32,
     /// When liveness last changed.
     #[prost(message, optional, tag = "6")]
     pub liveness_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Why, when not ready.
+    /// Why the node is not ready.
     #[prost(string, tag = "7")]
     pub liveness_reason: ::prost::alloc::string::String,
     /// Sum of the reservations of its instances.
     #[prost(message, optional, tag = "8")]
     pub reserved_by_instances: ::core::option::Option<Resources>,
-    /// Instances that occupy it.
+    /// Number of instances on the node.
     #[prost(uint32, tag = "9")]
     pub instances: u32,
     /// When its agent first registered, by the leader's clock.
     #[prost(message, optional, tag = "10")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Revision that created it.
+    /// The revision at which the object was created.
     #[prost(uint64, tag = "11")]
     pub created_revision: u64,
-    /// Revision that last changed it.
+    /// The revision at which the object was last modified.
     #[prost(uint64, tag = "12")]
     pub modified_revision: u64,
-    /// For conditional writes.
+    /// The etag for conditional writes.
     #[prost(string, tag = "13")]
     pub etag: ::prost::alloc::string::String,
-    /// Of a drain with a time: when what is left is stopped without regard to disruption limits.
+    /// For a drain with a deadline, when the remaining instances are stopped regardless of disruption limits.
     #[prost(message, optional, tag = "14")]
     pub drain_by: ::core::option::Option<::prost_types::Timestamp>,
-    /// Data that is on this node only. GetNode fills it in; lists leave it out.
+    /// Data that exists only on this node. Set only by GetNode.
     #[prost(message, repeated, tag = "15")]
     pub local_volumes: ::prost::alloc::vec::Vec<LocalVolume>,
 }
-/// A volume of the node's own container engine.
+/// A volume in a node's container engine.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LocalVolume {
-    /// As the container engine names it.
+    /// The volume's name in the container engine.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The instance that uses it, such as `db.1`.
     #[prost(string, tag = "2")]
     pub instance_name: ::prost::alloc::string::String,
-    /// The instance is wanted and down: it can run on this node only.
+    /// The instance is desired but not running, and can run only on this node.
     #[prost(bool, tag = "3")]
     pub is_awaited: bool,
 }
-/// What an agent says about its machine.
+/// The machine's properties, as reported by the agent.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -3143,25 +3161,25 @@ pub struct NodeDescription {
     /// Unique in the cluster.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Where the node's ports are reached. Nodes with the same address share its ports.
+    /// The address at which the node's ports are reachable. Nodes with the same address share its ports.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// From the agent's flags.
+    /// Labels from the agent's flags.
     #[prost(map = "string, string", tag = "3")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Of the machine.
+    /// Total resources of the machine.
     #[prost(message, optional, tag = "4")]
     pub capacity: ::core::option::Option<Resources>,
-    /// Kept for everything that is not ours.
+    /// Resources set aside for processes that Skein does not manage.
     #[prost(message, optional, tag = "5")]
     pub reserved: ::core::option::Option<Resources>,
-    /// linux.
+    /// The operating system, such as linux.
     #[prost(string, tag = "6")]
     pub os: ::prost::alloc::string::String,
-    /// amd64, arm64.
+    /// The CPU architecture, such as amd64 or arm64.
     #[prost(string, tag = "7")]
     pub arch: ::prost::alloc::string::String,
     /// Version of skein-agent.
@@ -3170,22 +3188,22 @@ pub struct NodeDescription {
     /// For example `docker 20.10.24`.
     #[prost(string, tag = "9")]
     pub runtime_version: ::prost::alloc::string::String,
-    /// GPUs, licences; devices of one name are numbered through, in this order.
+    /// Generic resources, such as GPUs or licenses. Devices with the same name are numbered consecutively in this order.
     #[prost(message, repeated, tag = "10")]
     pub generic: ::prost::alloc::vec::Vec<GenericResource>,
-    /// Its balancer listens on published ports.
+    /// Whether the node's load balancer listens on published ports.
     #[prost(bool, tag = "20")]
     pub balances: bool,
-    /// Processes and threads the machine allows; 0 = not known, and not counted.
+    /// The machine's limit on processes and threads. 0 means unknown, in which case they are not accounted for.
     #[prost(uint64, tag = "11")]
     pub pids: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetNodeRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -3193,19 +3211,19 @@ pub struct GetNodeRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetNodeResponse {
-    /// With its local volumes.
+    /// The node, including its local volumes.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListNodesRequest {
-    /// At most this many; 0 = 100, more than 1,000 = 1,000.
+    /// Maximum number of results per page. The default is 100, and values above 1,000 are treated as 1,000.
     #[prost(uint32, tag = "1")]
     pub page_size: u32,
-    /// next_page_token of the page before.
+    /// The next_page_token from the previous page.
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
@@ -3213,39 +3231,39 @@ pub struct ListNodesRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodesResponse {
-    /// In the order of their ids.
+    /// Sorted by ID.
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<Node>,
     /// Empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
-    /// The list is as of this revision.
+    /// The revision that the list reflects.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateNodeRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Unspecified = unchanged.
+    /// If unspecified, the availability is unchanged.
     #[prost(enumeration = "Availability", tag = "2")]
     pub availability: i32,
-    /// Replaces all labels set through the API; absent = unchanged.
+    /// Replaces all labels set through the API. If unset, the labels are unchanged.
     #[prost(message, optional, tag = "3")]
     pub labels: ::core::option::Option<NodeLabels>,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "5")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
-    /// With availability drained: after this time what is left on the node, jobs included, is stopped without regard to disruption limits;
-    /// 0 = at once, absent = however long it takes.
+    /// Deadline for a drain. After this duration, all remaining instances, including jobs, are stopped regardless of
+    /// disruption limits. 0 stops them immediately. Default: no deadline.
     #[prost(message, optional, tag = "7")]
     pub drain_within: ::core::option::Option<::prost_types::Duration>,
 }
@@ -3265,7 +3283,7 @@ pub struct NodeLabels {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateNodeResponse {
-    /// As it is now, or would be with validate_only.
+    /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
 }
@@ -3273,20 +3291,20 @@ pub struct UpdateNodeResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteNodeRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Also while it is up or holds instances; they are replaced.
+    /// Remove the node even if it is up or has instances. The instances are replaced.
     #[prost(bool, tag = "2")]
     pub force: bool,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
@@ -3298,7 +3316,7 @@ pub struct DeleteNodeResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchNodesRequest {
-    /// Resume after this revision; 0 = begin with a snapshot.
+    /// Resume after this revision; 0 starts with a snapshot.
     #[prost(uint64, tag = "1")]
     pub after_revision: u64,
 }
@@ -3313,16 +3331,16 @@ pub mod watch_nodes_response {
     /// See Synced in api.proto for the order.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// One node that exists when the watch begins.
+        /// A node that exists when the watch starts.
         #[prost(message, tag = "1")]
         Snapshot(super::Node),
-        /// All that exist have been sent.
+        /// All existing nodes have been sent.
         #[prost(message, tag = "2")]
         Synced(super::Synced),
-        /// What one revision changed.
+        /// The changes made by one revision.
         #[prost(message, tag = "3")]
         Changes(super::NodeChanges),
-        /// Nothing that concerns the watch happened up to here.
+        /// No relevant changes occurred up to this revision.
         #[prost(message, tag = "4")]
         Bookmark(super::Bookmark),
     }
@@ -3332,32 +3350,32 @@ pub mod watch_nodes_response {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeChanges {
-    /// Resume after this one.
+    /// Pass this revision as after_revision to resume the watch.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Each node at most once.
+    /// At most one entry per node.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<NodeChange>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeChange {
-    /// Created or changed, or gone.
+    /// Whether the object was upserted or deleted.
     #[prost(enumeration = "ChangeType", tag = "1")]
     pub r#type: i32,
-    /// As it is now; of one that is gone, as it was last.
+    /// The node's current state, or its last state if it was deleted.
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<Node>,
 }
-/// What the user allows on the node.
+/// Whether instances can be scheduled on a node. Set by the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Availability {
     Unspecified = 0,
-    /// Takes new instances.
+    /// The node accepts new instances.
     Active = 1,
-    /// Keeps what it runs, takes nothing new.
+    /// The node keeps its instances but does not accept new ones.
     Paused = 2,
-    /// Gives away what it runs.
+    /// The node's instances are moved to other nodes.
     Drained = 3,
 }
 impl Availability {
@@ -3384,16 +3402,16 @@ impl Availability {
         }
     }
 }
-/// What the masters believe about the agent.
+/// The agent's liveness, as seen by the masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Liveness {
     Unspecified = 0,
-    /// Its agent sends heartbeats.
+    /// The agent is sending heartbeats.
     Ready = 1,
-    /// Late, not given up; nothing new goes there.
+    /// Heartbeats are late, but the node is not yet marked as down. No new instances are placed on it.
     Unknown = 2,
-    /// Given up; its instances are replaced.
+    /// The node is marked as down, and its instances are replaced.
     Down = 3,
 }
 impl Liveness {
@@ -3431,7 +3449,7 @@ pub mod node_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Nodes: machines with an agent. They register themselves.
+    /// Manages nodes, the machines that run an agent. Nodes register themselves.
     #[derive(Debug, Clone)]
     pub struct NodeServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3501,7 +3519,7 @@ pub mod node_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// One node by id or name. NOT_FOUND when there is none.
+        /// Returns a node by ID or name. Fails with NOT_FOUND if it does not exist.
         pub async fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNodeRequest>,
@@ -3511,7 +3529,7 @@ pub mod node_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.NodeService/GetNode", request.into_request()).await
         }
-        /// Nodes in order of id.
+        /// Lists nodes, sorted by ID.
         pub async fn list_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodesRequest>,
@@ -3521,7 +3539,7 @@ pub mod node_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.NodeService/ListNodes", request.into_request()).await
         }
-        /// Sets availability (activate, pause, drain) and labels.
+        /// Sets a node's availability (active, paused or drained) and labels.
         pub async fn update_node(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateNodeRequest>,
@@ -3531,7 +3549,7 @@ pub mod node_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.NodeService/UpdateNode", request.into_request()).await
         }
-        /// Forgets a node. FAILED_PRECONDITION while it is up or runs something, unless force.
+        /// Removes a node. Unless force is set, fails with FAILED_PRECONDITION if the node is up or has instances.
         pub async fn delete_node(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteNodeRequest>,
@@ -3541,7 +3559,7 @@ pub mod node_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.NodeService/DeleteNode", request.into_request()).await
         }
-        /// Nodes as they change; the protocol is in api.proto.
+        /// Streams changes to nodes; see api.proto for the protocol.
         pub async fn watch_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchNodesRequest>,
@@ -3581,12 +3599,12 @@ pub mod node_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with NodeServiceServer.
     #[async_trait]
     pub trait NodeService: std::marker::Send + std::marker::Sync + 'static {
-        /// One node by id or name. NOT_FOUND when there is none.
+        /// Returns a node by ID or name. Fails with NOT_FOUND if it does not exist.
         async fn get_node(
             &self,
             request: tonic::Request<super::GetNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::GetNodeResponse>, tonic::Status>;
-        /// Nodes in order of id.
+        /// Lists nodes, sorted by ID.
         async fn list_nodes(
             &self,
             request: tonic::Request<super::ListNodesRequest>,
@@ -3594,7 +3612,7 @@ pub mod node_service_server {
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         >;
-        /// Sets availability (activate, pause, drain) and labels.
+        /// Sets a node's availability (active, paused or drained) and labels.
         async fn update_node(
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
@@ -3602,7 +3620,7 @@ pub mod node_service_server {
             tonic::Response<super::UpdateNodeResponse>,
             tonic::Status,
         >;
-        /// Forgets a node. FAILED_PRECONDITION while it is up or runs something, unless force.
+        /// Removes a node. Unless force is set, fails with FAILED_PRECONDITION if the node is up or has instances.
         async fn delete_node(
             &self,
             request: tonic::Request<super::DeleteNodeRequest>,
@@ -3616,13 +3634,13 @@ pub mod node_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Nodes as they change; the protocol is in api.proto.
+        /// Streams changes to nodes; see api.proto for the protocol.
         async fn watch_nodes(
             &self,
             request: tonic::Request<super::WatchNodesRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchNodesStream>, tonic::Status>;
     }
-    /// Nodes: machines with an agent. They register themselves.
+    /// Manages nodes, the machines that run an agent. Nodes register themselves.
     #[derive(Debug)]
     pub struct NodeServiceServer<T> {
         inner: Arc<T>,
@@ -3803,108 +3821,110 @@ pub mod node_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// How many instances a service has when the masters decide it. A change needs no restart of any instance.
+/// Lets the masters determine a service's number of instances. Changing the policy does not restart instances.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AutoscalePolicy {
-    /// Absent = 1; 0 = it may go to sleep when nothing is asked of it.
+    /// Minimum number of instances. Default: 1. With 0, the service can scale to zero when it is idle.
     #[prost(uint32, optional, tag = "1")]
     pub min: ::core::option::Option<u32>,
-    /// Required.
+    /// Maximum number of instances. Required.
     #[prost(uint32, tag = "2")]
     pub max: u32,
-    /// Absent = hybrid.
+    /// Default: hybrid.
     #[prost(enumeration = "AutoscaleMode", tag = "3")]
     pub mode: i32,
-    /// What is measured, and where it should be; required but in modes schedule and off.
+    /// Metrics and their target values. Required unless the mode is schedule or off.
     #[prost(message, optional, tag = "4")]
     pub targets: ::core::option::Option<AutoscaleTargets>,
-    /// Requests a second that one instance serves at a load of 100 %; the load target needs it.
+    /// Requests per second that one instance can serve at 100% load. Required for the load target.
     #[prost(double, optional, tag = "5")]
     pub capacity: ::core::option::Option<f64>,
-    /// Absent = weighted when alpha or beta is given, else the largest proposal.
+    /// Default: weighted if alpha or beta is set, otherwise the largest proposal.
     #[prost(enumeration = "AutoscaleCombination", tag = "6")]
     pub combination: i32,
-    /// Weight of usage (cpu, memory) in pressure = alpha * usage/target + beta * load/target. Both are normalised over the
-    /// sides that have a target; one that is absent while the other is given = 1 - the other, at least 0.
+    /// Weight of usage (cpu, memory) in pressure = alpha * usage/target + beta * load/target. The weights are normalized
+    /// over the terms that have a target. If only one weight is set, the other is 1 minus that weight, but at least 0.
     #[prost(double, optional, tag = "7")]
     pub alpha: ::core::option::Option<f64>,
-    /// Weight of load (everything else).
+    /// Weight of load (all other metrics).
     #[prost(double, optional, tag = "8")]
     pub beta: ::core::option::Option<f64>,
-    /// Nothing is changed while the pressure is within 1 +- this, inclusive; absent = 0.1.
+    /// No scaling occurs while the pressure is within this distance of 1, inclusive. Default: 0.1.
     #[prost(double, optional, tag = "9")]
     pub tolerance: ::core::option::Option<f64>,
-    /// The same for growing alone.
+    /// Overrides the tolerance for scaling up.
     #[prost(double, optional, tag = "10")]
     pub tolerance_up: ::core::option::Option<f64>,
-    /// The same for shrinking alone.
+    /// Overrides the tolerance for scaling down.
     #[prost(double, optional, tag = "11")]
     pub tolerance_down: ::core::option::Option<f64>,
-    /// How fast it grows; absent = at once, by 100 % or 4 instances in 15 s, whichever is more.
+    /// Scale-up behavior. Default: immediately, by up to 100% or 4 instances per 15 s, whichever is greater.
     #[prost(message, optional, tag = "12")]
     pub up: ::core::option::Option<ScaleRules>,
-    /// How fast it shrinks; absent = to the largest wish of 300 s.
+    /// Scale-down behavior. Default: down to the highest recommendation of the last 300 s.
     #[prost(message, optional, tag = "13")]
     pub down: ::core::option::Option<ScaleRules>,
-    /// Nothing is changed for this long after a change; absent = 0.
+    /// Minimum time between changes. Default: 0.
     #[prost(message, optional, tag = "14")]
     pub cooldown: ::core::option::Option<::prost_types::Duration>,
-    /// Wish of the short window, in percent of what is ready, from which it is a burst; absent = 200, 0 = never.
+    /// A burst is detected when the short-window recommendation reaches this percentage of the ready instances.
+    /// Default: 200. 0 disables burst detection.
     #[prost(uint32, optional, tag = "15")]
     pub burst_threshold_percent: ::core::option::Option<u32>,
-    /// How long after the last sign of a burst nothing shrinks; absent = 60 s.
+    /// How long scale-down is blocked after a burst was last detected. Default: 60 s.
     #[prost(message, optional, tag = "16")]
     pub burst_window: ::core::option::Option<::prost_types::Duration>,
-    /// Least number when it runs at all; absent = 1.
+    /// Minimum number of instances when the service is not scaled to zero. Default: 1.
     #[prost(uint32, optional, tag = "17")]
     pub activation: ::core::option::Option<u32>,
-    /// How long after its start an instance's CPU counts only when it is Ready and was sampled since; absent = 300 s.
+    /// For this long after an instance starts, its CPU usage counts only if it is Ready and has been sampled since
+    /// becoming Ready. Default: 300 s.
     #[prost(message, optional, tag = "18")]
     pub warm_up: ::core::option::Option<::prost_types::Duration>,
-    /// Higher minimums at certain times.
+    /// Higher minimums that apply on a schedule.
     #[prost(message, repeated, tag = "19")]
     pub floors: ::prost::alloc::vec::Vec<ScheduledFloor>,
-    /// How far it is foreseen, and how sure.
+    /// Forecast horizon and confidence.
     #[prost(message, optional, tag = "20")]
     pub forecast: ::core::option::Option<ForecastPolicy>,
 }
-/// Where metrics should be. Each that is given proposes a number of instances.
+/// Target values for metrics. Each target that is set produces a proposed number of instances.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleTargets {
-    /// Percent of the reservation (without one: of the limit), on average.
+    /// Average CPU usage as a percentage of the reservation, or of the limit if there is no reservation.
     #[prost(double, optional, tag = "1")]
     pub cpu_percent: ::core::option::Option<f64>,
-    /// The same for memory.
+    /// Average memory usage, calculated in the same way as cpu_percent.
     #[prost(double, optional, tag = "2")]
     pub memory_percent: ::core::option::Option<f64>,
-    /// Requests a second for each instance.
+    /// Requests per second per instance.
     #[prost(double, optional, tag = "3")]
     pub requests_per_second: ::core::option::Option<f64>,
-    /// Requests (in mode tcp: connections) under way for each instance.
+    /// In-flight requests per instance (connections in tcp mode).
     #[prost(double, optional, tag = "4")]
     pub in_flight: ::core::option::Option<f64>,
-    /// What 95 of 100 requests stay below.
+    /// 95th percentile latency.
     #[prost(message, optional, tag = "5")]
     pub latency_p95: ::core::option::Option<::prost_types::Duration>,
-    /// Percent of what the instances can serve.
+    /// Load as a percentage of the instances' capacity.
     #[prost(double, optional, tag = "6")]
     pub load_percent: ::core::option::Option<f64>,
-    /// Numbers from elsewhere.
+    /// External metrics.
     #[prost(message, repeated, tag = "7")]
     pub external: ::prost::alloc::vec::Vec<ExternalTarget>,
 }
-/// A number that instances share, such as the length of a queue.
+/// An external metric that applies to the service as a whole, such as a queue length.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExternalTarget {
-    /// Required, unique.
+    /// Required. Must be unique.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Required.
     #[prost(oneof = "external_target::Target", tags = "2, 3")]
     pub target: ::core::option::Option<external_target::Target>,
-    /// Where it comes from. Required in a service's policy; Evaluate is told the number instead.
+    /// The metric's source. Required in a service's policy; Evaluate takes the value from the request instead.
     #[prost(oneof = "external_target::Source", tags = "4, 5, 6")]
     pub source: ::core::option::Option<external_target::Source>,
 }
@@ -3913,40 +3933,40 @@ pub mod external_target {
     /// Required.
     #[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
     pub enum Target {
-        /// The number itself: twice of it asks for twice the instances.
+        /// Target for the metric's value. A value twice the target doubles the number of instances.
         #[prost(double, tag = "2")]
         Value(f64),
-        /// Its share of one instance.
+        /// Target for the metric's value divided by the number of instances.
         #[prost(double, tag = "3")]
         AverageValue(f64),
     }
-    /// Where it comes from. Required in a service's policy; Evaluate is told the number instead.
+    /// The metric's source. Required in a service's policy; Evaluate takes the value from the request instead.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Source {
-        /// The answer to a query of a Prometheus server.
+        /// The result of a Prometheus query.
         #[prost(message, tag = "4")]
         Prometheus(super::PrometheusSource),
         /// A value in a JSON document.
         #[prost(message, tag = "5")]
         Json(super::JsonSource),
-        /// A service of yours that implements skein.v1.MetricSource.
+        /// An external service that implements skein.v1.MetricSource.
         #[prost(message, tag = "6")]
         Grpc(super::GrpcSource),
     }
 }
-/// An instant query whose answer is one number: a scalar, or a vector of one sample.
+/// An instant query that returns a single number: a scalar or a vector with one sample.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PrometheusSource {
-    /// Such as <http://prometheus:9090.> Required.
+    /// Server URL, such as <http://prometheus:9090.> Required.
     #[prost(string, tag = "1")]
     pub url: ::prost::alloc::string::String,
     /// Required.
     #[prost(string, tag = "2")]
     pub query: ::prost::alloc::string::String,
 }
-/// A GET whose answer is JSON.
+/// An HTTP GET request that returns JSON.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -3954,7 +3974,7 @@ pub struct JsonSource {
     /// Required.
     #[prost(string, tag = "1")]
     pub url: ::prost::alloc::string::String,
-    /// RFC 6901, such as /queue/length; empty = the answer is the number.
+    /// A JSON Pointer (RFC 6901), such as /queue/length. If empty, the entire response is the number.
     #[prost(string, tag = "2")]
     pub pointer: ::prost::alloc::string::String,
 }
@@ -3962,30 +3982,31 @@ pub struct JsonSource {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GrpcSource {
-    /// HOST:PORT, in plain text. Required.
+    /// HOST:PORT of a plaintext gRPC server. Required.
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// Handed on as it is.
+    /// Passed to the server unmodified.
     #[prost(string, tag = "2")]
     pub query: ::prost::alloc::string::String,
 }
-/// How fast in one direction.
+/// Scaling behavior in one direction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScaleRules {
-    /// Growing: the smallest wish of this time counts (absent = 0); shrinking: the largest (absent = 300 s).
+    /// Stabilization window. Scaling up uses the lowest recommendation in the window (default: 0), and scaling down uses
+    /// the highest (default: 300 s).
     #[prost(message, optional, tag = "1")]
     pub window: ::core::option::Option<::prost_types::Duration>,
-    /// Absent = max.
+    /// Default: max.
     #[prost(enumeration = "RateSelect", tag = "2")]
     pub select: i32,
-    /// None = the defaults.
+    /// If empty, the default policies apply.
     #[prost(message, repeated, tag = "3")]
     pub policies: ::prost::alloc::vec::Vec<RatePolicy>,
 }
-/// So much within so long.
+/// The maximum change allowed within a period.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RatePolicy {
-    /// Absent = 15 s.
+    /// Default: 15 s.
     #[prost(message, optional, tag = "3")]
     pub period: ::core::option::Option<::prost_types::Duration>,
     /// Required.
@@ -3997,45 +4018,46 @@ pub mod rate_policy {
     /// Required.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Amount {
-        /// So many instances.
+        /// A number of instances.
         #[prost(uint32, tag = "1")]
         Instances(u32),
-        /// Of what there were at the beginning of the period.
+        /// A percentage of the instance count at the start of the period.
         #[prost(uint32, tag = "2")]
         Percent(u32),
     }
 }
-/// At least min instances from each time of the line on, for a while.
+/// Raises the minimum number of instances for a set duration each time the cron expression matches.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScheduledFloor {
-    /// Such as "0 8 * * mon-fri". Required.
+    /// A cron expression, such as "0 8 * * mon-fri". Required.
     #[prost(string, tag = "1")]
     pub cron: ::prost::alloc::string::String,
-    /// IANA name; empty = UTC.
+    /// IANA time zone name. Default: UTC.
     #[prost(string, tag = "2")]
     pub time_zone: ::prost::alloc::string::String,
-    /// Required.
+    /// How long the floor applies. Required.
     #[prost(message, optional, tag = "3")]
     pub lasts: ::core::option::Option<::prost_types::Duration>,
-    /// At least this many instances during that time; at most the policy's max.
+    /// Minimum number of instances while the floor applies. Must not exceed the policy's max.
     #[prost(uint32, tag = "4")]
     pub min: u32,
 }
-/// A forecast only ever raises, and is used only while it proves better than "as now" and "as yesterday".
+/// A forecast can only increase the number of instances. It is used only while it outperforms two naive forecasts: the
+/// current value and the previous day's value.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForecastPolicy {
-    /// How often demand should lie below it, from 0 to 1; absent = 0.55: the room above the target is for
+    /// Probability, from 0 to 1, that demand stays below the forecast. Default: 0.55; the headroom above the target covers
     /// the rest.
     #[prost(double, optional, tag = "1")]
     pub quantile: ::core::option::Option<f64>,
-    /// Absent = the start-up time as it was measured, and one period of decisions.
+    /// How far ahead to forecast. Default: the measured startup time plus one decision period.
     #[prost(message, optional, tag = "2")]
     pub horizon: ::core::option::Option<::prost_types::Duration>,
-    /// It is made and told, but moves nothing.
+    /// Compute and report the forecast, but do not scale based on it.
     #[prost(bool, tag = "3")]
     pub only: bool,
 }
@@ -4043,7 +4065,7 @@ pub struct ForecastPolicy {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleStatusRequest {
-    /// Name or id; empty = all that have a policy.
+    /// Name or ID of a service. If empty, returns all services with a policy.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
 }
@@ -4051,56 +4073,57 @@ pub struct AutoscaleStatusRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleStatusResponse {
-    /// In the order of names.
+    /// Sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<AutoscaleStatus>,
 }
-/// One service.
+/// The autoscaling status of one service.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AutoscaleStatus {
-    /// Id of the service.
+    /// ID of the service.
     #[prost(string, tag = "1")]
     pub service_id: ::prost::alloc::string::String,
     /// Name of the service.
     #[prost(string, tag = "2")]
     pub service_name: ::prost::alloc::string::String,
-    /// Of the policy.
+    /// The policy's mode.
     #[prost(enumeration = "AutoscaleMode", tag = "3")]
     pub mode: i32,
-    /// Wanted now.
+    /// Current desired number of instances.
     #[prost(uint32, tag = "4")]
     pub replicas: u32,
-    /// That serve.
+    /// Number of ready instances.
     #[prost(uint32, tag = "5")]
     pub ready: u32,
-    /// Of the policy.
+    /// The policy's minimum.
     #[prost(uint32, tag = "6")]
     pub min: u32,
-    /// Of the policy.
+    /// The policy's maximum.
     #[prost(uint32, tag = "7")]
     pub max: u32,
-    /// There are none because nothing was asked of it.
+    /// The service was scaled to zero because it is idle.
     #[prost(bool, tag = "8")]
     pub asleep: bool,
-    /// A user has scaled it to 0: the policy waits until it is scaled again.
+    /// A user scaled the service to 0. The policy is inactive until the service is scaled up again.
     #[prost(bool, tag = "9")]
     pub stopped: bool,
-    /// A scale by hand is a minimum for one down window; absent = none.
+    /// Manual scaling sets a minimum for one scale-down window. Unset if none is active.
     #[prost(message, optional, tag = "10")]
     pub manual_floor: ::core::option::Option<ManualFloor>,
-    /// The last decision; of a service that was just created, or under a leader that was just elected, absent.
+    /// The latest decision. Unset if the service was just created or the leader was just elected.
     #[prost(message, optional, tag = "11")]
     pub decision: ::core::option::Option<AutoscaleDecision>,
-    /// Every node's balancer has been heard lately: while false, what they count shrinks nothing.
+    /// Whether every node's load balancer has reported recently. While false, load balancer metrics cannot cause a
+    /// scale-down.
     #[prost(bool, tag = "12")]
     pub complete: bool,
-    /// How long its instances take from a node to serving; absent = not seen yet.
+    /// Time from placing an instance on a node until it is serving. Unset if not yet observed.
     #[prost(message, optional, tag = "13")]
     pub start_up: ::core::option::Option<::prost_types::Duration>,
-    /// What a forecast that has proved itself asks room for.
+    /// The capacity required by a forecast that has proven accurate.
     #[prost(message, optional, tag = "14")]
     pub foreseen: ::core::option::Option<ForeseenNeed>,
-    /// The last minutes under this leader, oldest first.
+    /// Data points for the last few minutes under the current leader, oldest first.
     #[prost(message, repeated, tag = "15")]
     pub recent: ::prost::alloc::vec::Vec<AutoscalePoint>,
 }
@@ -4108,94 +4131,94 @@ pub struct AutoscaleStatus {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ManualFloor {
-    /// The autoscaler does not go below this number ...
+    /// The autoscaler does not scale below this number.
     #[prost(uint32, tag = "1")]
     pub replicas: u32,
-    /// ... before this time.
+    /// When the floor expires.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
 }
-/// So many instances will be needed then.
+/// The number of instances that will be needed at a future time.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForeseenNeed {
-    /// Instances that the forecast asks for.
+    /// Number of instances that the forecast requires.
     #[prost(uint32, tag = "1")]
     pub replicas: u32,
     /// When they are needed.
     #[prost(message, optional, tag = "2")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
 }
-/// One minute.
+/// Data for one minute.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscalePoint {
-    /// Begin of the minute.
+    /// Start of the minute.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Instances wanted then.
+    /// Desired number of instances.
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
-    /// Instances that served then.
+    /// Number of ready instances.
     #[prost(uint32, tag = "3")]
     pub ready: u32,
-    /// Instances it took to be at the target; absent = it could not be measured.
+    /// Number of instances that were needed to meet the target. Unset if it could not be measured.
     #[prost(double, optional, tag = "4")]
     pub need: ::core::option::Option<f64>,
-    /// What had been foreseen for it.
+    /// The forecast for this minute.
     #[prost(double, optional, tag = "5")]
     pub foreseen: ::core::option::Option<f64>,
 }
-/// How many, and all that led to it.
+/// A scaling decision and its inputs.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleDecision {
-    /// When it was made, by the leader's clock.
+    /// When the decision was made, by the leader's clock.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Instances wanted before.
+    /// Desired number of instances before the decision.
     #[prost(uint32, tag = "2")]
     pub from: u32,
-    /// Instances wanted from then on.
+    /// Desired number of instances after the decision.
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
-    /// That served.
+    /// Number of ready instances.
     #[prost(uint32, tag = "4")]
     pub ready: u32,
-    /// What the metrics asked for; absent when they could not be read.
+    /// The raw recommendation from the metrics. Unset if they could not be read.
     #[prost(uint32, optional, tag = "5")]
     pub wish: ::core::option::Option<u32>,
     /// As in EvaluateResponse.
     #[prost(string, tag = "6")]
     pub reason: ::prost::alloc::string::String,
-    /// One for each metric that has a target, and one for its forecast.
+    /// One proposal for each metric that has a target, and one for its forecast.
     #[prost(message, repeated, tag = "7")]
     pub proposals: ::prost::alloc::vec::Vec<MetricProposal>,
-    /// In the order in which they were applied.
+    /// Limits, in the order in which they were applied.
     #[prost(message, repeated, tag = "8")]
     pub limits: ::prost::alloc::vec::Vec<AppliedLimit>,
-    /// A metric could not be read for a while.
+    /// A metric has been unavailable for some time.
     #[prost(bool, tag = "9")]
     pub broken: bool,
-    /// How far the forecast looked; absent = there was none.
+    /// The forecast horizon. Unset if there was no forecast.
     #[prost(message, optional, tag = "10")]
     pub horizon: ::core::option::Option<::prost_types::Duration>,
-    /// One line with all of it.
+    /// A one-line summary of the decision.
     #[prost(string, tag = "11")]
     pub explanation: ::prost::alloc::string::String,
-    /// What would have changed it.
+    /// Conditions that would have changed the decision.
     #[prost(string, repeated, tag = "12")]
     pub alternatives: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDecisionsRequest {
-    /// Name or id. Required.
+    /// Name or ID. Required.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -4203,10 +4226,10 @@ pub struct ListDecisionsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListDecisionsResponse {
-    /// Newest first.
+    /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub decisions: ::prost::alloc::vec::Vec<AutoscaleDecision>,
-    /// Five minutes each, oldest first, as far back as is kept (fifteen days); those without a measurement are left out.
+    /// Five-minute samples for the retention period (15 days), oldest first. Intervals without a measurement are omitted.
     #[prost(message, repeated, tag = "2")]
     pub demand: ::prost::alloc::vec::Vec<DemandSample>,
 }
@@ -4214,10 +4237,10 @@ pub struct ListDecisionsResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExplainAutoscaleRequest {
-    /// Name or id. Required.
+    /// Name or ID. Required.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// The last decision that changed something instead of the present one.
+    /// Explain the last decision that changed something instead of the current decision.
     #[prost(bool, tag = "2")]
     pub last_change: bool,
 }
@@ -4225,10 +4248,10 @@ pub struct ExplainAutoscaleRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExplainAutoscaleResponse {
-    /// The decision that the sentences are about.
+    /// The decision being explained.
     #[prost(message, optional, tag = "1")]
     pub decision: ::core::option::Option<AutoscaleDecision>,
-    /// For people.
+    /// The human-readable explanation.
     #[prost(string, repeated, tag = "2")]
     pub sentences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4239,85 +4262,88 @@ pub struct EvaluateRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
     pub policy: ::core::option::Option<AutoscalePolicy>,
-    /// Replicas wanted now. 0 = as many as the instances below that are not ending.
+    /// Current desired number of replicas. If 0, the number of `instances` that are not terminating is used.
     #[prost(uint32, tag = "2")]
     pub current: u32,
-    /// There are none because the autoscaler decided so; else a service that has none was stopped by a user.
+    /// Whether the autoscaler scaled the service to zero. If false, a service with no replicas is treated as stopped by a
+    /// user.
     #[prost(bool, tag = "3")]
     pub scaled_to_zero: bool,
-    /// At most 10,000. None = all that are wanted serve.
+    /// At most 10,000. If empty, all desired instances are assumed to be ready.
     #[prost(message, repeated, tag = "4")]
     pub instances: ::prost::alloc::vec::Vec<InstanceSample>,
-    /// Numbers of the service as a whole. A metric that is here is not looked for in the instances. With requests, in_flight or
-    /// load above 0 it does not go to sleep, whatever its targets are of.
+    /// Service-level metrics, which take precedence over per-instance readings. If requests, in_flight or load is above 0,
+    /// the service does not scale to zero, regardless of its targets.
     #[prost(message, repeated, tag = "5")]
     pub metrics: ::prost::alloc::vec::Vec<MetricSample>,
-    /// What the metrics asked for before, in any order.
+    /// Previous recommendations, in any order.
     #[prost(message, repeated, tag = "6")]
     pub wishes: ::prost::alloc::vec::Vec<PastWish>,
-    /// Changes of the number of replicas, in any order.
+    /// Previous changes to the replica count, in any order.
     #[prost(message, repeated, tag = "7")]
     pub changes: ::prost::alloc::vec::Vec<PastChange>,
-    /// Absent = no burst is under way.
+    /// Unset if no burst is in progress.
     #[prost(message, optional, tag = "8")]
     pub burst: ::core::option::Option<BurstState>,
-    /// The time of the decision; absent = now, by the clock of the master that answers.
+    /// The time of the decision. Default: the current time on the responding master.
     #[prost(message, optional, tag = "9")]
     pub now: ::core::option::Option<::prost_types::Timestamp>,
-    /// An instance that lost its readiness later than this after its start has worked once; absent = 30 s.
+    /// An instance that became unready later than this after starting is considered to have been ready before. Default: 30
+    /// s.
     #[prost(message, optional, tag = "10")]
     pub readiness_delay: ::core::option::Option<::prost_types::Duration>,
-    /// For a forecast: the demand up to now, oldest first, at even steps; at most 100,000.
+    /// Demand history for the forecast, evenly spaced and oldest first; at most 100,000 samples.
     #[prost(message, repeated, tag = "11")]
     pub demand: ::prost::alloc::vec::Vec<DemandSample>,
-    /// How long an instance takes to serve; absent = 60 s. The horizon of the forecast when the policy has none.
+    /// How long an instance takes to start serving. Also the forecast horizon if the policy does not set one. Default: 60
+    /// s.
     #[prost(message, optional, tag = "12")]
     pub start_up: ::core::option::Option<::prost_types::Duration>,
 }
-/// One instance.
+/// The state and metrics of one instance.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InstanceSample {
-    /// Unspecified = running.
+    /// Default: running.
     #[prost(enumeration = "SampleState", tag = "1")]
     pub state: i32,
-    /// It serves.
+    /// Whether the instance is ready.
     #[prost(bool, tag = "2")]
     pub ready: bool,
-    /// When its container started; absent = not known: it counts when it is ready.
+    /// When the container started. If unset, the instance counts whenever it is ready.
     #[prost(message, optional, tag = "3")]
     pub started: ::core::option::Option<::prost_types::Timestamp>,
-    /// When it became ready or ceased to be; absent = at its start.
+    /// When readiness last changed. Default: the start time.
     #[prost(message, optional, tag = "4")]
     pub ready_changed: ::core::option::Option<::prost_types::Timestamp>,
-    /// Absent metrics are missing, not 0.
+    /// Omitted metrics are treated as missing, not as 0.
     #[prost(message, repeated, tag = "5")]
     pub readings: ::prost::alloc::vec::Vec<MetricSample>,
-    /// Thousandths of a core that cpu is a share of; without it cpu cannot be judged.
+    /// The CPU reservation in millicores, which cpu usage is relative to. Required to evaluate cpu.
     #[prost(double, optional, tag = "6")]
     pub cpu_reserved_millis: ::core::option::Option<f64>,
-    /// The same for memory.
+    /// The memory reservation, which memory usage is relative to. Required to evaluate memory.
     #[prost(double, optional, tag = "7")]
     pub memory_reserved_bytes: ::core::option::Option<f64>,
 }
-/// One number.
+/// A single metric value.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MetricSample {
-    /// cpu (thousandths of a core), memory (bytes), requests (a second), in_flight, latency_p95 (milliseconds), load
-    /// (requests a second), or the name of an external target.
+    /// cpu (millicores), memory (bytes), requests (per second), in_flight, latency_p95 (milliseconds), load (requests per
+    /// second), or the name of an external target.
     #[prost(string, tag = "1")]
     pub metric: ::prost::alloc::string::String,
-    /// Not negative.
+    /// Must not be negative.
     #[prost(double, tag = "2")]
     pub value: f64,
-    /// Of an instance: when it was measured; absent = just now.
+    /// For instance metrics, when the value was measured. Default: now.
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// It is an average of this time before at; absent = 15 s.
+    /// The averaging window, which ends at `at`. Default: 15 s.
     #[prost(message, optional, tag = "4")]
     pub window: ::core::option::Option<::prost_types::Duration>,
-    /// Of a number of the service: the same over the short window, for bursts.
+    /// For service-level metrics, the value over the short window, used for burst detection.
     #[prost(double, optional, tag = "5")]
     pub recent: ::core::option::Option<f64>,
 }
@@ -4325,10 +4351,10 @@ pub struct MetricSample {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PastWish {
-    /// When it was asked for. Required.
+    /// When the recommendation was made. Required.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Instances that the metrics asked for.
+    /// The recommended number of instances.
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
 }
@@ -4336,10 +4362,10 @@ pub struct PastWish {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PastChange {
-    /// When it was changed. Required.
+    /// When the change was made. Required.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Negative when it shrank.
+    /// The change in the number of replicas; negative for a scale-down.
     #[prost(sint64, tag = "2")]
     pub by: i64,
 }
@@ -4350,7 +4376,7 @@ pub struct BurstState {
     /// When the short window was last above the threshold.
     #[prost(message, optional, tag = "1")]
     pub seen: ::core::option::Option<::prost_types::Timestamp>,
-    /// The most that was decided since it began.
+    /// The highest number of instances chosen since the burst started.
     #[prost(uint32, tag = "2")]
     pub most: u32,
 }
@@ -4358,10 +4384,10 @@ pub struct BurstState {
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DemandSample {
-    /// Samples have the same distance from each other. Required.
+    /// The time of the sample. Samples must be evenly spaced. Required.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Instances it would have taken to be at the target; a fraction.
+    /// The fractional number of instances that would have been needed to meet the target.
     #[prost(double, tag = "2")]
     pub instances: f64,
 }
@@ -4369,33 +4395,33 @@ pub struct DemandSample {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EvaluateResponse {
-    /// Instances that there should be.
+    /// Desired number of instances.
     #[prost(uint32, tag = "1")]
     pub replicas: u32,
-    /// AsMeasured, MetricsBroken, Stopped, Off, Woken (it slept and is asked), or the last limit: Activation, Burst, UpWindow,
-    /// DownWindow, Cooldown, UpRate, DownRate, AtMin, AtMax.
+    /// AsMeasured, MetricsBroken, Stopped, Off, Woken (requests arrived while scaled to zero), or the last limit applied:
+    /// Activation, Burst, UpWindow, DownWindow, Cooldown, UpRate, DownRate, AtMin or AtMax.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
-    /// What the metrics asked for; absent when they could not be read.
+    /// The raw recommendation from the metrics. Unset if they could not be read.
     #[prost(uint32, optional, tag = "3")]
     pub wish: ::core::option::Option<u32>,
-    /// One for each metric that has a target, and one for its forecast.
+    /// One proposal for each metric that has a target, and one for its forecast.
     #[prost(message, repeated, tag = "4")]
     pub proposals: ::prost::alloc::vec::Vec<MetricProposal>,
-    /// In the order in which they were applied.
+    /// Limits, in the order in which they were applied.
     #[prost(message, repeated, tag = "5")]
     pub limits: ::prost::alloc::vec::Vec<AppliedLimit>,
-    /// For the next decision.
+    /// Burst state to pass to the next evaluation.
     #[prost(message, optional, tag = "6")]
     pub burst: ::core::option::Option<BurstState>,
-    /// One line with all of it.
+    /// A one-line summary of the decision.
     #[prost(string, tag = "7")]
     pub explanation: ::prost::alloc::string::String,
-    /// What would have changed it.
+    /// Conditions that would have changed the decision.
     #[prost(string, repeated, tag = "8")]
     pub alternatives: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What one metric, or the forecast of it, asks for.
+/// The number of instances proposed by one metric or by its forecast.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -4403,37 +4429,37 @@ pub struct MetricProposal {
     /// cpu, memory, requests, in_flight, latency_p95, load, or the name of an external target.
     #[prost(string, tag = "1")]
     pub metric: ::prost::alloc::string::String,
-    /// It comes from the forecast of the metric, not from its present value.
+    /// Whether the proposal is based on the metric's forecast rather than its current value.
     #[prost(bool, tag = "2")]
     pub forecast: bool,
-    /// In the metric's unit; of a forecast: instances.
+    /// The target, in the metric's unit or, for a forecast, in instances.
     #[prost(double, tag = "3")]
     pub target: f64,
-    /// In the unit of target.
+    /// The value, in the same unit as `target`.
     #[prost(double, tag = "4")]
     pub value: f64,
-    /// Against the target, with those that told nothing or do not serve yet.
+    /// Ratio of the value to the target, adjusted for instances that have no sample or are not ready yet.
     #[prost(double, tag = "5")]
     pub pressure: f64,
-    /// Instances that do not serve yet.
+    /// Number of instances that are not ready yet.
     #[prost(uint32, tag = "6")]
     pub unready: u32,
-    /// Instances without a sample that should have one.
+    /// Number of instances whose expected sample is missing.
     #[prost(uint32, tag = "7")]
     pub missing: u32,
-    /// Absent = it cannot be read, see broken.
+    /// The proposed number of instances. Unset if the metric cannot be read; see `broken`.
     #[prost(uint32, optional, tag = "8")]
     pub replicas: ::core::option::Option<u32>,
-    /// Why it cannot be read; empty = it can.
+    /// Why the metric cannot be read. Empty if it can.
     #[prost(string, tag = "9")]
     pub broken: ::prost::alloc::string::String,
-    /// False of a forecast that is only looked at, or has not proved itself.
+    /// Whether the proposal affects scaling. False for a forecast that is report-only or has not proven accurate.
     #[prost(bool, tag = "10")]
     pub moves: bool,
-    /// Of a forecast: how it was made, and its mean error in percent of the mean demand.
+    /// For a forecast, the model that produced it and its mean error as a percentage of the mean demand.
     #[prost(string, tag = "11")]
     pub model: ::prost::alloc::string::String,
-    /// Of a forecast: its mean error in percent of the mean demand; 0 for others.
+    /// For a forecast, the mean error as a percentage of the mean demand. Otherwise 0.
     #[prost(double, tag = "12")]
     pub error_percent: f64,
 }
@@ -4444,28 +4470,28 @@ pub struct AppliedLimit {
     /// Activation, Burst, UpWindow, DownWindow, Cooldown, UpRate, DownRate, AtMin or AtMax.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// What it would have been without it.
+    /// Number of instances before the limit was applied.
     #[prost(uint32, tag = "2")]
     pub from: u32,
-    /// What it became.
+    /// Number of instances after the limit was applied.
     #[prost(uint32, tag = "3")]
     pub to: u32,
 }
-/// What decides.
+/// What drives scaling decisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AutoscaleMode {
-    /// Hybrid.
+    /// Defaults to hybrid.
     Unspecified = 0,
-    /// What is measured now.
+    /// Current measurements.
     Reactive = 1,
-    /// What is foreseen; what is measured only while no forecast has proved itself.
+    /// The forecast. Measurements are used only until a forecast has proven accurate.
     Predictive = 2,
-    /// The larger of both.
+    /// The higher of the reactive and predictive results.
     Hybrid = 3,
-    /// The floors only.
+    /// Only the scheduled floors.
     Schedule = 4,
-    /// Nothing: the number stays as it is.
+    /// Autoscaling is disabled, and the number of instances does not change.
     Off = 5,
 }
 impl AutoscaleMode {
@@ -4496,14 +4522,14 @@ impl AutoscaleMode {
         }
     }
 }
-/// One number from several metrics.
+/// How multiple metrics are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AutoscaleCombination {
     Unspecified = 0,
-    /// Each proposes, the largest proposal wins.
+    /// Each metric produces a proposal, and the largest one wins.
     Max = 1,
-    /// pressure = alpha * usage/target + beta * load/target; 0.5 each when neither is given.
+    /// pressure = alpha * usage/target + beta * load/target. If neither weight is set, both are 0.5.
     Weighted = 2,
 }
 impl AutoscaleCombination {
@@ -4528,17 +4554,17 @@ impl AutoscaleCombination {
         }
     }
 }
-/// Which of several policies counts.
+/// Selects which rate policy applies when there are several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RateSelect {
-    /// Max.
+    /// Defaults to max.
     Unspecified = 0,
-    /// The one that allows most.
+    /// The policy that allows the largest change.
     Max = 1,
-    /// The one that allows least.
+    /// The policy that allows the smallest change.
     Min = 2,
-    /// Never in this direction.
+    /// Disables scaling in this direction.
     Disabled = 3,
 }
 impl RateSelect {
@@ -4568,13 +4594,13 @@ impl RateSelect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum SampleState {
-    /// Running.
+    /// Defaults to running.
     Unspecified = 0,
-    /// Its container runs.
+    /// The container is running.
     Running = 1,
-    /// It has no running container yet.
+    /// The instance does not have a running container yet.
     Pending = 2,
-    /// It is being stopped, or has failed.
+    /// The instance is stopping or has failed.
     Ending = 3,
 }
 impl SampleState {
@@ -4612,7 +4638,7 @@ pub mod autoscale_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Decisions of the autoscaler.
+    /// Reports and evaluates autoscaler decisions.
     #[derive(Debug, Clone)]
     pub struct AutoscaleServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4682,8 +4708,8 @@ pub mod autoscale_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// What would be decided. Nothing is touched, no service is needed: everything the decision depends on is in the
-        /// request. Answered by any master. INVALID_ARGUMENT with every violation.
+        /// Returns the decision that the autoscaler would make. The request contains all inputs, so the call does not require
+        /// a service and has no side effects. Served by any master. INVALID_ARGUMENT lists every violation.
         pub async fn evaluate(
             &mut self,
             request: impl tonic::IntoRequest<super::EvaluateRequest>,
@@ -4693,8 +4719,8 @@ pub mod autoscale_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Evaluate", request.into_request()).await
         }
-        /// Where services with a policy stand, as their leader measures them. NOT_FOUND when the service that is named does not
-        /// exist, FAILED_PRECONDITION when it has no policy.
+        /// Returns the autoscaling status of services with a policy, as measured by the leader. Fails with NOT_FOUND if the
+        /// specified service does not exist, or with FAILED_PRECONDITION if it has no policy.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::AutoscaleStatusRequest>,
@@ -4704,7 +4730,8 @@ pub mod autoscale_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Status", request.into_request()).await
         }
-        /// Decisions that changed the number of a service, or lost or found a metric. Any master answers.
+        /// Lists the decisions that scaled a service or in which a metric became unavailable or available again. Served by any
+        /// master.
         pub async fn list_decisions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDecisionsRequest>,
@@ -4714,7 +4741,7 @@ pub mod autoscale_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/ListDecisions", request.into_request()).await
         }
-        /// The present decision about a service in sentences, or the last that changed something.
+        /// Explains in prose the current decision for a service, or the last decision that changed something.
         pub async fn explain(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainAutoscaleRequest>,
@@ -4739,8 +4766,8 @@ pub mod autoscale_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AutoscaleServiceServer.
     #[async_trait]
     pub trait AutoscaleService: std::marker::Send + std::marker::Sync + 'static {
-        /// What would be decided. Nothing is touched, no service is needed: everything the decision depends on is in the
-        /// request. Answered by any master. INVALID_ARGUMENT with every violation.
+        /// Returns the decision that the autoscaler would make. The request contains all inputs, so the call does not require
+        /// a service and has no side effects. Served by any master. INVALID_ARGUMENT lists every violation.
         async fn evaluate(
             &self,
             request: tonic::Request<super::EvaluateRequest>,
@@ -4748,8 +4775,8 @@ pub mod autoscale_service_server {
             tonic::Response<super::EvaluateResponse>,
             tonic::Status,
         >;
-        /// Where services with a policy stand, as their leader measures them. NOT_FOUND when the service that is named does not
-        /// exist, FAILED_PRECONDITION when it has no policy.
+        /// Returns the autoscaling status of services with a policy, as measured by the leader. Fails with NOT_FOUND if the
+        /// specified service does not exist, or with FAILED_PRECONDITION if it has no policy.
         async fn status(
             &self,
             request: tonic::Request<super::AutoscaleStatusRequest>,
@@ -4757,7 +4784,8 @@ pub mod autoscale_service_server {
             tonic::Response<super::AutoscaleStatusResponse>,
             tonic::Status,
         >;
-        /// Decisions that changed the number of a service, or lost or found a metric. Any master answers.
+        /// Lists the decisions that scaled a service or in which a metric became unavailable or available again. Served by any
+        /// master.
         async fn list_decisions(
             &self,
             request: tonic::Request<super::ListDecisionsRequest>,
@@ -4765,7 +4793,7 @@ pub mod autoscale_service_server {
             tonic::Response<super::ListDecisionsResponse>,
             tonic::Status,
         >;
-        /// The present decision about a service in sentences, or the last that changed something.
+        /// Explains in prose the current decision for a service, or the last decision that changed something.
         async fn explain(
             &self,
             request: tonic::Request<super::ExplainAutoscaleRequest>,
@@ -4774,7 +4802,7 @@ pub mod autoscale_service_server {
             tonic::Status,
         >;
     }
-    /// Decisions of the autoscaler.
+    /// Reports and evaluates autoscaler decisions.
     #[derive(Debug)]
     pub struct AutoscaleServiceServer<T> {
         inner: Arc<T>,
@@ -4909,11 +4937,11 @@ pub mod autoscale_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// What a master lets an agent do with the volumes of its node. The agent reads and writes the repository itself; no
-/// content of a volume passes through a master.
+/// A task that a master asks an agent to run on its node's volumes. The agent accesses the repository directly, so
+/// volume data never passes through a master.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeTask {
-    /// Where backups are. Absent only for ListNodeVolumes and RemoveNodeVolume.
+    /// The backup repository. Unset only for ListNodeVolumes and RemoveNodeVolume.
     #[prost(message, optional, tag = "1")]
     pub repository: ::core::option::Option<VolumeRepository>,
     #[prost(oneof = "volume_task::Task", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
@@ -4923,47 +4951,47 @@ pub struct VolumeTask {
 pub mod volume_task {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Task {
-        /// Save volumes of a replica.
+        /// Back up a replica's volumes.
         #[prost(message, tag = "2")]
         BackUp(super::BackUpVolumes),
-        /// Write a backup into volumes.
+        /// Restore a backup into volumes.
         #[prost(message, tag = "3")]
         Restore(super::RestoreVolumes),
-        /// Tell which backups there are.
+        /// List backups.
         #[prost(message, tag = "4")]
         ListBackups(super::ListVolumeBackups),
         /// Delete old backups.
         #[prost(message, tag = "5")]
         Prune(super::PruneVolumeBackups),
-        /// Tell which volumes the node has.
+        /// List the node's volumes.
         #[prost(message, tag = "6")]
         ListVolumes(super::ListNodeVolumes),
         /// Delete a volume.
         #[prost(message, tag = "7")]
         RemoveVolume(super::RemoveNodeVolume),
-        /// Save the content of a volume for a copy of it.
+        /// Upload a volume's contents in order to copy it.
         #[prost(message, tag = "8")]
         SaveCopy(super::SaveVolumeCopy),
-        /// Create a volume with this content.
+        /// Create a volume from the uploaded contents.
         #[prost(message, tag = "9")]
         RestoreCopy(super::RestoreVolumeCopy),
-        /// Delete this content from the repository.
+        /// Delete the uploaded contents from the repository.
         #[prost(message, tag = "10")]
         DeleteCopy(super::DeleteVolumeCopy),
     }
 }
-/// A repository in the format of restic.
+/// A repository in restic format.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeRepository {
-    /// An absolute folder that all nodes share, or s3://BUCKET/PREFIX.
+    /// The absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
-    /// Encrypts the repository. It is created with this password if it does not exist.
+    /// The encryption password. If the repository does not exist, it is created with this password.
     #[prost(string, tag = "2")]
     pub password: ::prost::alloc::string::String,
-    /// For s3://; absent = a folder.
+    /// Settings for an s3:// location. Unset for a directory.
     #[prost(message, optional, tag = "3")]
     pub s3: ::core::option::Option<S3Access>,
 }
@@ -4971,63 +4999,63 @@ pub struct VolumeRepository {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct S3Access {
-    /// URL of the server; empty = that of AWS.
+    /// S3 endpoint URL. Default: the AWS endpoint.
     #[prost(string, tag = "1")]
     pub endpoint: ::prost::alloc::string::String,
-    /// Empty = us-east-1.
+    /// S3 region. Default: us-east-1.
     #[prost(string, tag = "2")]
     pub region: ::prost::alloc::string::String,
-    /// Names the key.
+    /// The access key ID.
     #[prost(string, tag = "3")]
     pub access_key_id: ::prost::alloc::string::String,
-    /// Signs the requests.
+    /// The secret key used to sign requests.
     #[prost(string, tag = "4")]
     pub secret_access_key: ::prost::alloc::string::String,
 }
-/// Saves volumes of one replica as one backup.
+/// Saves a replica's volumes as a single backup.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackUpVolumes {
-    /// Id of the instance that uses the volumes.
+    /// ID of the instance that uses the volumes.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Kept with the backup: the name of the service and the replica, 0 for a global service.
+    /// Name of the service, which is stored with the backup along with the slot.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// Number of the replica; 0 for a global service.
+    /// Replica number; 0 for a global service.
     #[prost(uint32, tag = "3")]
     pub slot: u32,
-    /// Names of Docker volumes. Empty if a program's output is the backup.
+    /// Names of Docker volumes. Empty if the backup is the output of a command.
     #[prost(string, repeated, tag = "4")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// How the content stays consistent meanwhile; absent = volumes are copied while they are used. The masters stop the
-    /// instance themselves if that is wanted.
+    /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
+    /// be stopped, the masters stop it themselves.
     #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7")]
     pub consistency: ::core::option::Option<back_up_volumes::Consistency>,
 }
 /// Nested message and enum types in `BackUpVolumes`.
 pub mod back_up_volumes {
-    /// How the content stays consistent meanwhile; absent = volumes are copied while they are used. The masters stop the
-    /// instance themselves if that is wanted.
+    /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
+    /// be stopped, the masters stop it themselves.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Consistency {
-        /// The output of this program, run in the container, is the backup.
+        /// Runs this command in the container and backs up its output.
         #[prost(message, tag = "5")]
         Dump(super::ContainerProgram),
-        /// This program runs in the container during the copy. The copy begins with its first line of output, and the end of
-        /// its input tells it to finish.
+        /// Runs this command in the container for the duration of the copy. The copy starts when the command prints its
+        /// first line, and the command's stdin is closed to signal that it should exit.
         #[prost(message, tag = "6")]
         Hold(super::ContainerProgram),
-        /// The processes of the container are frozen during the copy.
+        /// Freezes the container's processes during the copy.
         #[prost(message, tag = "7")]
         Pause(super::PauseContainer),
     }
 }
-/// A program that runs in the container.
+/// A command that runs in the container.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainerProgram {
-    /// The program and its arguments.
+    /// The executable followed by its arguments.
     #[prost(string, repeated, tag = "1")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5035,54 +5063,54 @@ pub struct ContainerProgram {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PauseContainer {}
-/// Writes a backup into volumes of the node. Existing volumes of the same names are moved aside first.
+/// Restores a backup into volumes on the node. Existing volumes with the same names are moved aside first.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreVolumes {
-    /// Id of the backup.
+    /// ID of the backup.
     #[prost(string, tag = "1")]
     pub backup_id: ::prost::alloc::string::String,
-    /// Names of the volumes, or of none if `load` reads the backup.
+    /// Names of the volumes. Empty if `load` reads the backup.
     #[prost(string, repeated, tag = "2")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Reads the output of the dump from its input, in the container of the instance.
+    /// A command that runs in the instance's container and reads the dump from standard input.
     #[prost(message, optional, tag = "3")]
     pub load: ::core::option::Option<ContainerProgram>,
-    /// Id of the instance, for `load`.
+    /// ID of the instance, for `load`.
     #[prost(string, tag = "4")]
     pub instance_id: ::prost::alloc::string::String,
 }
-/// Backups of one replica, or all.
+/// Lists the backups of one replica, or all backups.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeBackups {
-    /// Name of the service; empty = all.
+    /// If set, lists only this service's backups.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Absent = all replicas.
+    /// If set, lists only this replica's backups.
     #[prost(uint32, optional, tag = "2")]
     pub slot: ::core::option::Option<u32>,
 }
-/// Deletes backups that need not be kept, what interrupted copies of volumes have left, and data that nothing uses.
+/// Deletes backups outside the retention policy, leftovers from interrupted volume copies, and unreferenced data.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PruneVolumeBackups {
-    /// Name of the service; empty = no backups are deleted.
+    /// Name of the service. If empty, no backups are deleted.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// The newest backups that are kept.
+    /// Number of most recent backups to keep.
     #[prost(uint32, tag = "2")]
     pub keep_last: u32,
-    /// The newest of each of the last days that have one.
+    /// Keep the latest backup from each of this many most recent days that have one.
     #[prost(uint32, tag = "3")]
     pub keep_daily: u32,
-    /// The newest of each of the last weeks that have one.
+    /// Keep the latest backup from each of this many most recent weeks that have one.
     #[prost(uint32, tag = "4")]
     pub keep_weekly: u32,
-    /// The newest of each of the last months that have one.
+    /// Keep the latest backup from each of this many most recent months that have one.
     #[prost(uint32, tag = "5")]
     pub keep_monthly: u32,
 }
@@ -5090,7 +5118,7 @@ pub struct PruneVolumeBackups {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodeVolumes {
-    /// Only the volume with this name, whoever created it; empty = all of Skein.
+    /// If set, lists only the volume with this name, even if Skein did not create it. Otherwise, lists all Skein volumes.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
@@ -5102,8 +5130,8 @@ pub struct RemoveNodeVolume {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-/// Saves the content of a volume in the repository, for RestoreVolumeCopy. This is no backup of a replica: it is not
-/// listed, and a later prune deletes it if DeleteVolumeCopy does not.
+/// Saves a volume's contents in the repository for RestoreVolumeCopy. This is not a replica backup: it is not listed,
+/// and a later prune deletes it if DeleteVolumeCopy does not.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -5111,16 +5139,16 @@ pub struct SaveVolumeCopy {
     /// Name of the Docker volume.
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// Also while a running container uses it.
+    /// Proceed even if a running container is using the volume.
     #[prost(bool, tag = "2")]
     pub while_used: bool,
 }
-/// Creates a volume with content that SaveVolumeCopy has saved. If it fails, there is no such volume.
+/// Creates a volume from contents saved by SaveVolumeCopy. If the task fails, no volume is left behind.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreVolumeCopy {
-    /// Id of the saved content.
+    /// ID of the saved content.
     #[prost(string, tag = "1")]
     pub backup_id: ::prost::alloc::string::String,
     /// Name of the volume that was saved.
@@ -5134,40 +5162,40 @@ pub struct RestoreVolumeCopy {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteVolumeCopy {
-    /// Id of the saved content. A backup of a replica stays.
+    /// ID of the saved content. Replica backups are never deleted by this task.
     #[prost(string, tag = "1")]
     pub backup_id: ::prost::alloc::string::String,
 }
-/// How far a task is.
+/// The progress of a task.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeProgress {
-    /// Content that has been read or written.
+    /// Bytes read or written so far.
     #[prost(uint64, tag = "1")]
     pub done_bytes: u64,
-    /// 0 = not known yet.
+    /// Total bytes; 0 if not yet known.
     #[prost(uint64, tag = "2")]
     pub total_bytes: u64,
-    /// Files that have been read or written.
+    /// Files read or written so far.
     #[prost(uint64, tag = "3")]
     pub done_files: u64,
-    /// Since the task began.
+    /// Time since the task started.
     #[prost(message, optional, tag = "4")]
     pub elapsed: ::core::option::Option<::prost_types::Duration>,
 }
-/// What a task that succeeded returns.
+/// The result of a successful task.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeTaskResult {
-    /// The new backup of BackUpVolumes or SaveVolumeCopy, or those of ListVolumeBackups, newest first.
+    /// The backup created by BackUpVolumes or SaveVolumeCopy, or the results of ListVolumeBackups, latest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<VolumeBackup>,
-    /// Those of ListNodeVolumes.
+    /// The results of ListNodeVolumes.
     #[prost(message, repeated, tag = "2")]
     pub volumes: ::prost::alloc::vec::Vec<NodeVolume>,
-    /// Of RestoreVolumes: where older content of the volumes is now.
+    /// For RestoreVolumes, where the previous contents of the volumes were moved.
     #[prost(string, repeated, tag = "3")]
     pub moved_aside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5175,35 +5203,35 @@ pub struct VolumeTaskResult {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeBackup {
-    /// Its id in the repository: 64 hexadecimal digits.
+    /// The backup's ID in the repository: 64 hexadecimal digits.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// When it was begun.
+    /// When the backup started.
     #[prost(message, optional, tag = "2")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
     /// Name of the service.
     #[prost(string, tag = "3")]
     pub service: ::prost::alloc::string::String,
-    /// Number of the replica; 0 for a global service.
+    /// Replica number; 0 for a global service.
     #[prost(uint32, tag = "4")]
     pub slot: u32,
     /// Name of the node.
     #[prost(string, tag = "5")]
     pub node: ::prost::alloc::string::String,
-    /// Names of the volumes in it; none if a program's output is the backup.
+    /// Names of the volumes in the backup. Empty if the backup is the output of a command.
     #[prost(string, repeated, tag = "6")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of the saved content.
+    /// Size of the saved content.
     #[prost(uint64, tag = "7")]
     pub size_bytes: u64,
-    /// What it added to the repository.
+    /// Bytes that the backup added to the repository.
     #[prost(uint64, tag = "8")]
     pub added_bytes: u64,
-    /// From its begin to its end.
+    /// How long the backup took.
     #[prost(message, optional, tag = "9")]
     pub took: ::core::option::Option<::prost_types::Duration>,
 }
-/// A volume of a node's container engine.
+/// A volume in a node's container engine.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -5211,177 +5239,178 @@ pub struct NodeVolume {
     /// Unique on the node.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Absent if the engine does not know it.
+    /// Unset if the engine does not report it.
     #[prost(message, optional, tag = "2")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Absent if the engine does not know it.
+    /// Unset if the engine does not report it.
     #[prost(uint64, optional, tag = "3")]
     pub size_bytes: ::core::option::Option<u64>,
-    /// Names of Skein's instances whose containers use it.
+    /// IDs of the Skein instances whose containers use the volume.
     #[prost(string, repeated, tag = "4")]
     pub instance_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// It was moved aside by a restore, and no container uses it.
+    /// The volume was moved aside by a restore, and no container uses it.
     #[prost(bool, tag = "5")]
     pub moved_aside: bool,
 }
-/// A service as the cluster keeps it.
+/// A service as stored by the cluster.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Service {
-    /// Chosen by the cluster.
+    /// Assigned by the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// What was asked for.
+    /// The desired configuration.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Version of the spec; grows when instances have to be replaced to follow it.
+    /// Version of the spec. Incremented by changes that require instances to be replaced.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// Its instances are being removed; the record goes with the last one.
+    /// The service's instances are being removed. The service is deleted along with the last one.
     #[prost(bool, tag = "4")]
     pub deleting: bool,
-    /// Counts of its instances now.
+    /// Current instance counts.
     #[prost(message, optional, tag = "5")]
     pub status: ::core::option::Option<ServiceStatus>,
-    /// When it was created, by the proposing master's clock.
+    /// When the service was created, by the proposing master's clock.
     #[prost(message, optional, tag = "6")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// When it was last changed by a user.
+    /// When a user last changed the service.
     #[prost(message, optional, tag = "7")]
     pub updated_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Revision that created it.
+    /// The revision at which the object was created.
     #[prost(uint64, tag = "8")]
     pub created_revision: u64,
-    /// Revision that last changed it.
+    /// The revision at which the object was last modified.
     #[prost(uint64, tag = "9")]
     pub modified_revision: u64,
-    /// For conditional writes.
+    /// The etag for conditional writes.
     #[prost(string, tag = "10")]
     pub etag: ::prost::alloc::string::String,
-    /// The last change of the spec on its way through the instances; absent when it was never changed.
+    /// The rollout of the latest spec change. Unset if the spec has never changed.
     #[prost(message, optional, tag = "11")]
     pub rollout: ::core::option::Option<Rollout>,
-    /// Generations whose instances need not be replaced: this one, and earlier ones that run the same (after going back).
+    /// Generations whose instances are up to date: the current one and, after a rollback, earlier equivalent ones.
     #[prost(uint64, repeated, tag = "12")]
     pub current_generations: ::prost::alloc::vec::Vec<u64>,
-    /// The present run of a job; absent for other services, and for a job with a schedule, whose runs are services.
+    /// The job's current run. Unset for other services and for scheduled jobs, whose runs are separate services.
     #[prost(message, optional, tag = "13")]
     pub job: ::core::option::Option<JobRun>,
-    /// Where the schedule of a job stands; absent without one.
+    /// The status of the job's schedule. Unset if there is no schedule.
     #[prost(message, optional, tag = "20")]
     pub schedule: ::core::option::Option<ScheduleStatus>,
-    /// Of a run: the id of the service whose schedule made it. A run cannot be updated; it goes with its owner.
+    /// For a run, the ID of the scheduled job that created it. A run cannot be updated and is deleted with its owner.
     #[prost(string, tag = "21")]
     pub owner_id: ::prost::alloc::string::String,
-    /// Of a run: the time it was due, or was asked for.
+    /// For a run, the time at which it was scheduled or requested.
     #[prost(message, optional, tag = "22")]
     pub scheduled_for: ::core::option::Option<::prost_types::Timestamp>,
-    /// Its first instances of this generation wait for the services it depends on.
+    /// The first instances of this generation are waiting for the service's dependencies.
     #[prost(bool, tag = "23")]
     pub waits_for_dependencies: bool,
-    /// IPv4 address by which containers reach it on its container ports; stays until the service is deleted. Empty = it has
-    /// none: a job without ports, or there is no free one.
+    /// Virtual IPv4 address at which containers reach the service on its container ports. It is stable until the service
+    /// is deleted. Empty for a job without ports, or if no address is available.
     #[prost(string, tag = "24")]
     pub virtual_address: ::prost::alloc::string::String,
 }
-/// A change of a service's spec on its way through the instances.
+/// The rollout of a spec change to a service's instances.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rollout {
-    /// The generation that all instances shall run.
+    /// The generation being rolled out.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// What an automatic rollback goes back to: the last generation whose rollout was complete.
+    /// The target of an automatic rollback: the last generation that was fully rolled out.
     #[prost(uint64, tag = "2")]
     pub from_generation: u64,
-    /// Where it stands.
+    /// The phase of the rollout.
     #[prost(enumeration = "RolloutPhase", tag = "3")]
     pub phase: i32,
-    /// It goes back to an earlier spec.
+    /// Whether this rollout reverts to an earlier spec.
     #[prost(bool, tag = "4")]
     pub is_rollback: bool,
-    /// Its canaries were found good.
+    /// Whether the canaries have been promoted.
     #[prost(bool, tag = "5")]
     pub promoted: bool,
-    /// Why it is paused, or what failed; empty when there is nothing to say.
+    /// Why the rollout is paused, or what failed. May be empty.
     #[prost(string, tag = "6")]
     pub reason: ::prost::alloc::string::String,
     /// When the spec was changed.
     #[prost(message, optional, tag = "7")]
     pub started_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// When the phase was last decided.
+    /// When the phase was last set.
     #[prost(message, optional, tag = "8")]
     pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
 }
-/// Derived from the instances at the moment of the answer. A change of it alone is no change of the service; WatchServices
-/// sends it with include_status.
+/// Computed from the instances at the time of the response. A status change alone does not count as a change to the
+/// service; WatchServices sends it only with include_status.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceStatus {
-    /// Instances there should be.
+    /// Desired number of instances.
     #[prost(uint32, tag = "1")]
     pub desired: u32,
-    /// Instances whose process runs.
+    /// Number of instances with a running process.
     #[prost(uint32, tag = "2")]
     pub running: u32,
-    /// Instances that are Ready.
+    /// Number of Ready instances.
     #[prost(uint32, tag = "3")]
     pub ready: u32,
-    /// Running instances of the current generation.
+    /// Number of running instances of the current generation.
     #[prost(uint32, tag = "4")]
     pub updated: u32,
-    /// Instances without a node.
+    /// Number of instances that are not assigned to a node.
     #[prost(uint32, tag = "5")]
     pub pending: u32,
-    /// Why pending ones have none, or why instances fail; empty when all is well.
+    /// Why instances are pending or failing. Empty if the service is healthy.
     #[prost(string, tag = "6")]
     pub message: ::prost::alloc::string::String,
-    /// Slots of a job's present run that have ended with exit code 0.
+    /// Number of slots in the job's current run that exited with code 0.
     #[prost(uint32, tag = "7")]
     pub completed: u32,
-    /// Whether it runs as its spec says. Absent from masters that do not know the field.
+    /// Whether the service is running as specified. Not set by masters that predate this field.
     #[prost(message, optional, tag = "8")]
     pub readiness: ::core::option::Option<Readiness>,
 }
-/// Whether a service runs as its spec says: the answer that deployments wait for. It is about Service.generation: when
-/// that is higher than the one that a write returned, another change has replaced the caller's.
+/// Whether a service is running as specified. Deployment tools wait on this. It refers to Service.generation; if that is
+/// higher than the generation that a write returned, another change has superseded the caller's.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Readiness {
-    /// What to do: wait, go on, or give up.
+    /// Tells the caller whether to wait, proceed or give up.
     #[prost(enumeration = "ReadinessState", tag = "1")]
     pub state: i32,
-    /// Stable name of the cause, for programs; empty when it is healthy. Converging: Deleting, WaitingForDependencies,
-    /// RollingOut, RollingBack, InstancesNotReady, JobRunning. Failed: RolloutPaused, RolledBack, DependencyFailed,
-    /// RestartsExhausted, JobFailed, RecoveryOpen. Awaiting promotion: AwaitingPromotion. There may be others later.
+    /// A stable, machine-readable cause. Empty if the service is healthy. When converging: Deleting,
+    /// WaitingForDependencies, RollingOut, RollingBack, InstancesNotReady or JobRunning. When failed: RolloutPaused,
+    /// RolledBack, DependencyFailed, RestartsExhausted, JobFailed or RecoveryOpen. When awaiting promotion:
+    /// AwaitingPromotion. More reasons may be added in the future.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
-    /// The cause in a sentence, for people; empty when it is healthy.
+    /// A human-readable cause. Empty if the service is healthy.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
 }
-/// What a user wants.
+/// The desired configuration of a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceSpec {
-    /// Unique in the cluster: 1 to 63 of a-z A-Z 0-9 _ . - beginning with a letter or digit.
+    /// Unique in the cluster: 1 to 63 characters from a-z A-Z 0-9 _ . -, starting with a letter or digit.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Free labels of the service.
+    /// User-defined labels.
     #[prost(map = "string, string", tag = "2")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The container of every instance. Required.
+    /// The container that each instance runs. Required.
     #[prost(message, optional, tag = "5")]
     pub container: ::core::option::Option<ContainerSpec>,
-    /// What is set aside and what is enforced.
+    /// Resource reservations and limits.
     #[prost(message, optional, tag = "6")]
     pub resources: ::core::option::Option<ResourceRequirements>,
     /// When an instance is restarted on its node.
     #[prost(message, optional, boxed, tag = "7")]
     pub restart: ::core::option::Option<::prost::alloc::boxed::Box<RestartPolicy>>,
-    /// Where instances may go.
+    /// Where instances can be placed.
     #[prost(message, optional, tag = "8")]
     pub placement: ::core::option::Option<PlacementPolicy>,
     /// Ports reachable from outside the container.
@@ -5390,157 +5419,163 @@ pub struct ServiceSpec {
     /// How instances are replaced when the spec changes.
     #[prost(message, optional, tag = "10")]
     pub update: ::core::option::Option<UpdatePolicy>,
-    /// The same for going back; absent = like update, but pausing when it fails.
+    /// How instances are replaced during a rollback. Default: the same as update, but pausing on failure.
     #[prost(message, optional, boxed, tag = "11")]
     pub rollback: ::core::option::Option<::prost::alloc::boxed::Box<UpdatePolicy>>,
-    /// Of a job: when it fails, and when it is forgotten.
+    /// For a job, when it is considered failed and when it is deleted.
     #[prost(message, optional, tag = "16")]
     pub job_policy: ::core::option::Option<JobPolicy>,
-    /// How requests are shared among the instances.
+    /// How requests are distributed across the instances.
     #[prost(message, optional, boxed, tag = "22")]
     pub balance: ::core::option::Option<::prost::alloc::boxed::Box<BalancePolicy>>,
-    /// What of ports that several services share is this one's; a change needs no restart. Always in mode http.
+    /// Selects the requests that go to this service on ports shared by several services. Routes always use http mode.
+    /// Changing them does not restart instances.
     #[prost(message, repeated, tag = "40")]
     pub routes: ::prost::alloc::vec::Vec<Route>,
-    /// Of a job: it has no instances of its own, each due time makes a run, a service named <name>-<time in UTC>.
+    /// Makes this a scheduled job, which has no instances of its own. At each scheduled time, a run is created as a
+    /// service named <name>-<time in UTC>.
     #[prost(message, optional, tag = "20")]
     pub schedule: ::core::option::Option<Schedule>,
-    /// The first instances of each generation wait for these; restarts and replacements do not.
+    /// Services that the first instances of each generation wait for. Restarts and replacements do not wait.
     #[prost(message, repeated, tag = "21")]
     pub depends_on: ::prost::alloc::vec::Vec<Dependency>,
-    /// The masters decide the number of replicas.
+    /// If set, the autoscaler determines the number of replicas.
     #[prost(message, optional, boxed, tag = "30")]
     pub autoscale: ::core::option::Option<::prost::alloc::boxed::Box<AutoscalePolicy>>,
-    /// Further names for other containers, besides its own and web.shop: letters, digits, - _ and dots. They count within
-    /// its stack, or everywhere when it is of none. Services may share one: it has the addresses of all of them. A change
-    /// needs no restart.
+    /// Additional DNS names for the service, besides its own name and web.shop, consisting of letters, digits, -, _ and
+    /// dots. They resolve within the stack, or cluster-wide if the service is not in a stack. An alias shared by several
+    /// services resolves to all their addresses. Changing aliases does not restart instances.
     #[prost(string, repeated, tag = "50")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// How often its containers are measured, 1 s to 30 s; absent = as the cluster says. A change needs no restart.
+    /// Sampling interval for the service's containers, 1 s to 30 s. Changing it does not restart instances. Default: the
+    /// cluster setting.
     #[prost(message, optional, tag = "51")]
     pub monitoring_interval: ::core::option::Option<::prost_types::Duration>,
-    /// How its volumes are backed up; absent = only when a user asks for it. A change needs no restart.
+    /// How the service's volumes are backed up. If unset, backups are taken only on request. Changing it does not restart
+    /// instances.
     #[prost(message, optional, boxed, tag = "52")]
     pub backup: ::core::option::Option<::prost::alloc::boxed::Box<BackupPolicy>>,
-    /// How many instances; replicated with one replica when absent.
+    /// The service mode. Default: replicated with one replica.
     #[prost(oneof = "service_spec::Mode", tags = "3, 4, 14, 15")]
     pub mode: ::core::option::Option<service_spec::Mode>,
-    /// How many instances may be missing because of a rollout, a drain, a rebalancing or a preemption;
-    /// absent = as many as a rollout replaces at a time.
+    /// The disruption budget: how many instances can be unavailable because of a rollout, drain, rebalance or preemption.
+    /// Default: the number that a rollout replaces at a time.
     #[prost(oneof = "service_spec::Disruption", tags = "12, 13")]
     pub disruption: ::core::option::Option<service_spec::Disruption>,
 }
 /// Nested message and enum types in `ServiceSpec`.
 pub mod service_spec {
-    /// How many instances; replicated with one replica when absent.
+    /// The service mode. Default: replicated with one replica.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Mode {
-        /// A number of slots anywhere.
+        /// Runs a given number of replicas on any eligible nodes.
         #[prost(message, tag = "3")]
         Replicated(super::ReplicatedMode),
-        /// One instance on every node that passes the filters.
+        /// Runs one instance on every eligible node.
         #[prost(message, tag = "4")]
         Global(super::GlobalMode),
-        /// A number of slots, each run to completion.
+        /// Runs a given number of slots to completion.
         #[prost(message, tag = "14")]
         Job(super::JobMode),
-        /// Run to completion once on every node that passes the filters.
+        /// Runs to completion once on every eligible node.
         #[prost(message, tag = "15")]
         GlobalJob(super::GlobalJobMode),
     }
-    /// How many instances may be missing because of a rollout, a drain, a rebalancing or a preemption;
-    /// absent = as many as a rollout replaces at a time.
+    /// The disruption budget: how many instances can be unavailable because of a rollout, drain, rebalance or preemption.
+    /// Default: the number that a rollout replaces at a time.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Disruption {
-        /// At most this many are missing.
+        /// Maximum number of unavailable instances.
         #[prost(uint32, tag = "12")]
         MaxUnavailable(u32),
-        /// At least this many are Ready.
+        /// Minimum number of Ready instances.
         #[prost(uint32, tag = "13")]
         MinAvailable(u32),
     }
 }
-/// How the volumes of a service are backed up. Each replica has backups of its own.
+/// How a service's volumes are backed up. Each replica has its own backups.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupPolicy {
-    /// When, as in Schedule.cron; empty = only when a user asks for it.
+    /// The backup schedule, in the format of Schedule.cron. If empty, backups are taken only on request.
     #[prost(string, tag = "1")]
     pub cron: ::prost::alloc::string::String,
-    /// IANA name such as Europe/Berlin; empty = UTC.
+    /// IANA time zone name, such as Europe/Berlin. Default: UTC.
     #[prost(string, tag = "2")]
     pub time_zone: ::prost::alloc::string::String,
-    /// Sources of mounts of the container; empty = all its local volumes.
+    /// Sources of the container mounts to back up. Default: all of the container's local volumes.
     #[prost(string, repeated, tag = "3")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Absent = the 7 newest, and the newest of each of the last 7 days and 4 weeks.
+    /// The retention policy. Default: the latest 7 backups, plus the latest from each of the last 7 days and 4 weeks.
     #[prost(message, optional, tag = "4")]
     pub keep: ::core::option::Option<BackupKeep>,
-    /// Lets a replica go on with its last backup on another node when its own is lost; absent = it waits for its node.
+    /// If a replica's node is lost, restores the replica from its latest backup on another node. If unset, the replica
+    /// waits for its node to return.
     #[prost(message, optional, tag = "9")]
     pub on_node_loss: ::core::option::Option<NodeLossRestore>,
-    /// How the content stays consistent meanwhile; absent = volumes are copied while they are used.
+    /// How the data is kept consistent during the backup. If unset, volumes are copied while in use.
     #[prost(oneof = "backup_policy::Method", tags = "5, 6, 7, 8")]
     pub method: ::core::option::Option<backup_policy::Method>,
 }
 /// Nested message and enum types in `BackupPolicy`.
 pub mod backup_policy {
-    /// How the content stays consistent meanwhile; absent = volumes are copied while they are used.
+    /// How the data is kept consistent during the backup. If unset, volumes are copied while in use.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Method {
-        /// A program's output is the backup: best for databases.
+        /// Backs up the output of a command. Recommended for databases.
         #[prost(message, tag = "5")]
         Dump(super::BackupDump),
-        /// This program runs in the container during the copy. The copy begins with its first line of output, and the end of
-        /// its input tells it to finish.
+        /// Runs this command in the container for the duration of the copy. The copy starts when the command prints its
+        /// first line, and the command's stdin is closed to signal that it should exit.
         #[prost(message, tag = "6")]
         Hold(super::ContainerProgram),
-        /// The processes of the container are frozen during the copy.
+        /// Freezes the container's processes during the copy.
         #[prost(message, tag = "7")]
         Pause(super::PauseContainer),
-        /// The instance is stopped during the copy.
+        /// Stops the instance during the copy.
         #[prost(message, tag = "8")]
         Stop(super::StopInstance),
     }
 }
-/// When a replica goes on with its last backup on another node.
+/// Conditions for restoring a replica from its latest backup on another node.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeLossRestore {
-    /// How long its node must have been down; absent = 10 minutes.
+    /// How long the node must have been down. Default: 10 minutes.
     #[prost(message, optional, tag = "1")]
     pub restore_after: ::core::option::Option<::prost_types::Duration>,
-    /// The backup may have been this old when the node was lost; absent = no two scheduled backups may be missing.
+    /// Maximum age of the backup at the time that the node was lost. By default, at most one scheduled backup can have
+    /// been missed.
     #[prost(message, optional, tag = "2")]
     pub max_age: ::core::option::Option<::prost_types::Duration>,
 }
-/// The backups that are kept: at least one number is more than 0.
+/// The backup retention policy. At least one field must be greater than 0.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupKeep {
-    /// The newest ones.
+    /// Number of most recent backups to keep.
     #[prost(uint32, tag = "1")]
     pub last: u32,
-    /// The newest of each of the last days that have one.
+    /// Keep the latest backup from each of this many most recent days that have one.
     #[prost(uint32, tag = "2")]
     pub daily: u32,
-    /// The newest of each of the last weeks that have one.
+    /// Keep the latest backup from each of this many most recent weeks that have one.
     #[prost(uint32, tag = "3")]
     pub weekly: u32,
-    /// The newest of each of the last months that have one.
+    /// Keep the latest backup from each of this many most recent months that have one.
     #[prost(uint32, tag = "4")]
     pub monthly: u32,
 }
-/// Programs that run in the container.
+/// Dump and load commands, which run in the container.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupDump {
-    /// Its output is the backup. Required.
+    /// Writes the backup to standard output. Required.
     #[prost(string, repeated, tag = "1")]
     pub dump: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Reads the backup from its input. Required.
+    /// Reads the backup from standard input. Required.
     #[prost(string, repeated, tag = "2")]
     pub load: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5548,215 +5583,216 @@ pub struct BackupDump {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopInstance {}
-/// One share of a port that every node's balancer listens on. Of the routes that a request matches the one with the most
-/// specific host takes it, then the one with the longest path. No two services may have the same; a port that is
-/// published cannot be shared.
+/// Routes requests to a service from a shared port that every node's load balancer listens on. If several routes match,
+/// the most specific host wins, then the longest path. Two services cannot have the same route, and a published port
+/// cannot be shared.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Route {
-    /// shop.example, *.example (any name below it), empty = every host. In lower case, without a port.
+    /// A lowercase hostname without a port: shop.example, or *.example for any subdomain. If empty, matches every host.
     #[prost(string, tag = "1")]
     pub host: ::prost::alloc::string::String,
-    /// Begins with /; whole segments: /api is also /api/x, and not /apix. Empty = /.
+    /// A path prefix that starts with / and matches whole segments: /api matches /api/x but not /apix. Default: /.
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// Of the container: one of the spec's ports, tcp, in ingress mode. Required.
+    /// The container port, which must be a tcp port in ingress mode from the spec. Required.
     #[prost(uint32, tag = "3")]
     pub port: u32,
-    /// Absent = 443 with TLS, else 80.
+    /// The port to listen on. Default: 443 with TLS, otherwise 80.
     #[prost(uint32, tag = "4")]
     pub listen: u32,
-    /// TLS ends at the balancer. A port speaks TLS for all its routes, or for none.
+    /// Terminates TLS at the load balancer. Either all routes on a port use TLS, or none do.
     #[prost(message, optional, tag = "5")]
     pub tls: ::core::option::Option<RouteTls>,
-    /// To the head of the answer; absent = as the service's policy says.
+    /// Timeout for receiving the response headers. Default: the value in the service's balance policy.
     #[prost(message, optional, tag = "6")]
     pub request_timeout: ::core::option::Option<::prost_types::Duration>,
 }
-/// TLS of a route. The host chooses the certificate (SNI); without a matching name the first one is shown.
+/// TLS settings of a route. The certificate is selected by hostname (SNI). If no name matches, the first certificate is
+/// served.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RouteTls {
-    /// A config: the certificate in PEM, then those between it and a root. Required.
+    /// A config that contains the PEM certificate followed by any intermediate certificates. Required.
     #[prost(message, optional, tag = "1")]
     pub certificate: ::core::option::Option<ConfigRef>,
-    /// A config: the key in PEM; absent = it is in the certificate's config.
+    /// A config that contains the PEM private key. If unset, the key is read from the certificate's config.
     #[prost(message, optional, tag = "2")]
     pub key: ::core::option::Option<ConfigRef>,
-    /// Requests without TLS on this port are answered with 308 and where they belong; absent or 0 = they are not.
+    /// Plain HTTP requests on this port are redirected to TLS with status 308. If unset or 0, there is no redirect.
     #[prost(uint32, tag = "3")]
     pub redirect_from: u32,
 }
-/// A config that something names.
+/// A reference to a config.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ConfigRef {
-    /// It must exist, and cannot be deleted while a service names it.
+    /// Name of the config. It must exist, and it cannot be deleted while a service references it.
     #[prost(string, tag = "1")]
     pub config: ::prost::alloc::string::String,
-    /// Set by the cluster: what the name means.
+    /// The ID that the name resolves to. Set by the cluster.
     #[prost(string, tag = "2")]
     pub config_id: ::prost::alloc::string::String,
 }
-/// When a job is run, and what becomes of its runs.
+/// When a job runs and how its runs are handled.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Schedule {
-    /// Five fields (minute, hour, day of month, month, day of week), six with seconds in front, or @hourly, @daily,
-    /// @weekly, @monthly, @yearly. Required. Across a change of daylight saving time: fixed times run once (in the gap:
-    /// at its end), lines with * or a step in minutes or hours follow the clock on the wall.
+    /// A cron expression with five fields (minute, hour, day of month, month, day of week) or six with leading seconds, or
+    /// one of @hourly, @daily, @weekly, @monthly and @yearly. Required. Across daylight saving time changes, fixed times
+    /// run once (at the end of the gap if they fall within it), and expressions with * or a step in the minute or hour
+    /// field follow the wall clock.
     #[prost(string, tag = "1")]
     pub cron: ::prost::alloc::string::String,
-    /// IANA name such as Europe/Berlin; empty = UTC.
+    /// IANA time zone name, such as Europe/Berlin. Default: UTC.
     #[prost(string, tag = "2")]
     pub time_zone: ::prost::alloc::string::String,
-    /// Absent = allow.
+    /// Default: allow.
     #[prost(enumeration = "Concurrency", tag = "3")]
     pub concurrency: i32,
-    /// Absent = run once.
+    /// Default: run once.
     #[prost(enumeration = "MissedRuns", tag = "4")]
     pub missed: i32,
-    /// A run begins at most this late, later it is missed for good; absent = however late, or 60 s when missed runs are
-    /// skipped.
+    /// How late a run can start before it counts as missed. Default: no limit, or 60 s if missed runs are skipped.
     #[prost(message, optional, tag = "5")]
     pub starting_deadline: ::core::option::Option<::prost_types::Duration>,
-    /// No run is begun; times that pass meanwhile are not made up for.
+    /// Suspends the schedule. Runs that fall due during the suspension are skipped.
     #[prost(bool, tag = "6")]
     pub suspend: bool,
-    /// Completed runs kept, with their logs; absent = 3.
+    /// Number of completed runs to keep, including their logs. Default: 3.
     #[prost(uint32, optional, tag = "7")]
     pub keep_completed: ::core::option::Option<u32>,
-    /// Failed runs kept; absent = 1.
+    /// Number of failed runs to keep. Default: 1.
     #[prost(uint32, optional, tag = "8")]
     pub keep_failed: ::core::option::Option<u32>,
 }
-/// Where the schedule of a job stands.
+/// The status of a job's schedule.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScheduleStatus {
-    /// The next time it is due; absent while it is suspended.
+    /// The next scheduled time. Unset while the schedule is suspended.
     #[prost(message, optional, tag = "1")]
     pub next: ::core::option::Option<::prost_types::Timestamp>,
-    /// The last due time that was decided on: run, skipped or missed; absent = none yet.
+    /// The last scheduled time that was run, skipped or missed. Unset if there is none yet.
     #[prost(message, optional, tag = "2")]
     pub last: ::core::option::Option<::prost_types::Timestamp>,
-    /// Runs under way.
+    /// Number of runs in progress.
     #[prost(uint32, tag = "3")]
     pub active: u32,
 }
 /// Another service that a service waits for.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Dependency {
-    /// Its name. One that does not exist yet is waited for too.
+    /// Name of the service to wait for. It does not need to exist yet.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Absent = started.
+    /// Default: started.
     #[prost(enumeration = "DependencyCondition", tag = "2")]
     pub condition: i32,
 }
-/// How a rollout goes about it.
+/// How a rollout replaces instances.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdatePolicy {
-    /// Instances replaced at a time; absent = 1, 0 = all at once.
+    /// Number of instances to replace at a time; 0 replaces all of them simultaneously. Default: 1.
     #[prost(uint32, optional, tag = "1")]
     pub parallelism: ::core::option::Option<u32>,
-    /// Absent = stop first.
+    /// Default: stop first.
     #[prost(enumeration = "UpdateOrder", tag = "2")]
     pub order: i32,
-    /// Between an instance becoming Ready and the next being replaced; absent = none.
+    /// Delay between an instance becoming Ready and the next replacement. Default: no delay.
     #[prost(message, optional, tag = "3")]
     pub delay: ::core::option::Option<::prost_types::Duration>,
-    /// How long a Ready instance is watched for failures; absent = 5 s.
+    /// How long a Ready instance is monitored for failures. Default: 5 s.
     #[prost(message, optional, tag = "4")]
     pub monitor: ::core::option::Option<::prost_types::Duration>,
-    /// Failed instances that are put up with, in thousandths of the service's; at most 1000.
+    /// Tolerated share of failed instances, in thousandths of the service's instances; at most 1000.
     #[prost(uint32, tag = "5")]
     pub max_failure_permille: u32,
-    /// Absent = pause.
+    /// Default: pause.
     #[prost(enumeration = "FailureAction", tag = "6")]
     pub failure_action: i32,
-    /// Without any instance becoming Ready for this long the rollout has failed; absent = 10 min, 0 = never.
+    /// The rollout fails if no instance becomes Ready for this long. Default: 10 min. 0 disables the deadline.
     #[prost(message, optional, tag = "7")]
     pub progress_deadline: ::core::option::Option<::prost_types::Duration>,
-    /// This many instances first, then the rollout waits for PromoteRollout; 0 = no canaries.
+    /// Number of instances to update before waiting for promotion through ControlRollout; 0 disables canaries.
     #[prost(uint32, tag = "8")]
     pub canary: u32,
-    /// Canaries that have been Ready for `monitor` promote the rollout themselves.
+    /// Promotes the rollout automatically once the canaries have been Ready for `monitor`.
     #[prost(bool, tag = "9")]
     pub auto_promote: bool,
 }
-/// A number of slots anywhere.
+/// Runs a given number of replicas on any eligible nodes.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplicatedMode {
-    /// Absent = 1; 0 is a service at rest.
+    /// Default: 1. With 0, the service is stopped.
     #[prost(uint32, optional, tag = "1")]
     pub replicas: ::core::option::Option<u32>,
 }
-/// One instance on every node that passes the filters.
+/// Runs one instance on every eligible node.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GlobalMode {}
-/// A number of slots, each run until it ends with exit code 0.
+/// Runs a given number of slots, each until it exits with code 0.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JobMode {
-    /// Absent = 1; at least 1.
+    /// Number of slots to complete, at least 1. Default: 1.
     #[prost(uint32, optional, tag = "1")]
     pub completions: ::core::option::Option<u32>,
-    /// Slots run at a time; 0 = all.
+    /// Number of slots to run concurrently; 0 runs all of them.
     #[prost(uint32, tag = "2")]
     pub parallelism: u32,
 }
-/// Run to completion once on every node that passes the filters.
+/// Runs to completion once on every eligible node.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GlobalJobMode {}
-/// When a job ends otherwise than by completing, and when it is forgotten.
+/// When a job is considered failed and when it is deleted.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JobPolicy {
-    /// More failures than this, restarts in place included, and the job has failed; absent = 6.
+    /// The job fails if the number of failures, including in-place restarts, exceeds this limit. Default: 6.
     #[prost(uint32, optional, tag = "1")]
     pub backoff_limit: ::core::option::Option<u32>,
-    /// Not completed within this time, and the job has failed; absent = it may take for ever.
+    /// The job fails if it has not completed within this time. Default: no deadline.
     #[prost(message, optional, tag = "2")]
     pub active_deadline: ::core::option::Option<::prost_types::Duration>,
-    /// How long after its end the service is deleted, logs included; absent = never.
+    /// How long after the job finishes it is deleted, including its logs. Default: never.
     #[prost(message, optional, tag = "3")]
     pub ttl_after_finished: ::core::option::Option<::prost_types::Duration>,
-    /// All slots are placed together, or none is.
+    /// Gang scheduling: either all slots are placed together, or none are.
     #[prost(bool, tag = "4")]
     pub gang: bool,
 }
-/// One run of a job: of one generation, from its creation to its end.
+/// One run of one generation of a job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobRun {
-    /// Version of the spec that it runs.
+    /// The generation of the spec that is run.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// Whether it runs, has completed or has failed.
+    /// Whether the run is in progress, has completed or has failed.
     #[prost(enumeration = "JobPhase", tag = "2")]
     pub phase: i32,
-    /// Why it failed, or which nodes a job for every node left out; else empty.
+    /// Why the run failed, or which nodes a global job skipped. Otherwise empty.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// When it began: when the job was created, changed or run anew.
+    /// When the run started, which is when the job was created, changed or rerun.
     #[prost(message, optional, tag = "4")]
     pub started_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Absent while it runs.
+    /// Unset while the run is in progress.
     #[prost(message, optional, tag = "5")]
     pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
 }
-/// The container of every instance.
+/// The container that each instance runs.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerSpec {
     /// Image reference.
@@ -5768,160 +5804,163 @@ pub struct ContainerSpec {
     /// Replaces the image's CMD when not empty.
     #[prost(string, repeated, tag = "3")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Environment variables. In their values, in the host name and in sources of mounts {{.Node.Hostname}}, {{.Task.Slot}},
-    /// {{.Service.Labels.tier}} and the like are filled in for each instance.
+    /// Environment variables. Placeholders such as {{.Node.Hostname}}, {{.Task.Slot}} and {{.Service.Labels.tier}} are
+    /// expanded for each instance in these values, in the hostname and in mount sources.
     #[prost(map = "string, string", tag = "4")]
     pub environment: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Docker labels of the container; io.skein. is reserved.
+    /// Docker labels for the container. The io.skein. prefix is reserved.
     #[prost(map = "string, string", tag = "5")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// user, uid, user:group or uid:gid; empty = the image's.
+    /// user, uid, user:group or uid:gid. Default: the image's user.
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
-    /// Absolute path; empty = the image's.
+    /// An absolute path. Default: the image's working directory.
     #[prost(string, tag = "7")]
     pub working_dir: ::prost::alloc::string::String,
-    /// Paths backed by something outside the container.
+    /// Bind, volume and tmpfs mounts.
     #[prost(message, repeated, tag = "8")]
     pub mounts: ::prost::alloc::vec::Vec<Mount>,
-    /// Absent = the image's HEALTHCHECK, if it has one.
+    /// Default: the image's HEALTHCHECK, if it has one.
     #[prost(message, optional, boxed, tag = "9")]
     pub healthcheck: ::core::option::Option<::prost::alloc::boxed::Box<Healthcheck>>,
-    /// Signal name or number that asks to stop; empty = the image's, else SIGTERM.
+    /// Name or number of the signal that stops the container. Default: the image's stop signal, or SIGTERM.
     #[prost(string, tag = "10")]
     pub stop_signal: ::prost::alloc::string::String,
-    /// SIGKILL follows the stop signal after this; absent = 10 s.
+    /// Grace period between the stop signal and SIGKILL. Default: 10 s.
     #[prost(message, optional, tag = "11")]
     pub stop_grace: ::core::option::Option<::prost_types::Duration>,
-    /// What the container calls itself; empty = <service>-<slot>.
+    /// The container's hostname. Default: <service>-<slot>.
     #[prost(string, tag = "12")]
     pub hostname: ::prost::alloc::string::String,
-    /// A small init process that reaps zombies and passes signals on.
+    /// Runs a small init process that reaps zombies and forwards signals.
     #[prost(bool, tag = "13")]
     pub init: bool,
-    /// The root file system is read-only.
+    /// Mounts the root file system read-only.
     #[prost(bool, tag = "14")]
     pub read_only: bool,
-    /// A terminal is attached.
+    /// Allocates a pseudo-terminal.
     #[prost(bool, tag = "15")]
     pub tty: bool,
-    /// Standard input stays open.
+    /// Keeps standard input open.
     #[prost(bool, tag = "16")]
     pub stdin_open: bool,
-    /// Linux capabilities on top of the engine's usual ones; ALL = all.
+    /// Linux capabilities to add to the engine's defaults; ALL adds every capability.
     #[prost(string, repeated, tag = "17")]
     pub cap_add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Linux capabilities taken away; ALL = all.
+    /// Linux capabilities to drop; ALL drops every capability.
     #[prost(string, repeated, tag = "18")]
     pub cap_drop: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Additional groups of the process.
+    /// Supplementary groups for the process.
     #[prost(string, repeated, tag = "19")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Lines of /etc/hosts, name:address.
+    /// Additional /etc/hosts entries, as name:address.
     #[prost(string, repeated, tag = "20")]
     pub extra_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Addresses of name servers; empty = the node's.
+    /// DNS server addresses. Default: the node's DNS server.
     #[prost(string, repeated, tag = "21")]
     pub dns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Domains that are searched for short names.
+    /// DNS search domains.
     #[prost(string, repeated, tag = "22")]
     pub dns_search: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Options of the resolver, such as ndots:1.
+    /// DNS resolver options, such as ndots:1.
     #[prost(string, repeated, tag = "23")]
     pub dns_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Kernel parameters of the container's namespaces.
+    /// Namespaced kernel parameters.
     #[prost(map = "string, string", tag = "24")]
     pub sysctls: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Limits of the container's processes.
+    /// Resource limits for the container's processes.
     #[prost(message, repeated, tag = "25")]
     pub ulimits: ::prost::alloc::vec::Vec<Ulimit>,
-    /// Asked by the agent, beside Docker's health check.
+    /// Probes that the agent runs in addition to Docker's health check.
     #[prost(message, optional, boxed, tag = "26")]
     pub probes: ::core::option::Option<::prost::alloc::boxed::Box<Probes>>,
-    /// Files from the cluster's configs.
+    /// Configs to mount as files.
     #[prost(message, repeated, tag = "27")]
     pub configs: ::prost::alloc::vec::Vec<ConfigMount>,
-    /// Where what it writes goes; absent = json-file, at most 3 files of 10 MB.
+    /// The logging configuration. Default: json-file, with at most 3 files of 10 MB.
     #[prost(message, optional, boxed, tag = "28")]
     pub logging: ::core::option::Option<::prost::alloc::boxed::Box<Logging>>,
-    /// Whom the kernel ends first when the node's memory is full: -1000 (last) to 1000.
+    /// OOM killer preference, from -1000 (killed last) to 1000 (killed first).
     #[prost(int32, tag = "29")]
     pub oom_score_adj: i32,
-    /// Unspecified = where the image is missing, and for each new instance when it has no tag or `latest`.
+    /// By default, the image is pulled if it is missing, and for every new instance if it has no tag or the `latest` tag.
     #[prost(enumeration = "PullPolicy", tag = "30")]
     pub pull_policy: i32,
-    /// Names of environment variables that the image sets and the container does not get.
+    /// Names of environment variables from the image to unset in the container.
     #[prost(string, repeated, tag = "31")]
     pub removed_environment: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// One of Docker's log drivers. What it keeps for itself is what logs are read from: with `none` there is nothing to read.
+/// A Docker logging driver. Logs are read from the data that Docker keeps locally, so no logs are available with `none`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Logging {
-    /// Empty = json-file.
+    /// Default: json-file.
     #[prost(string, tag = "1")]
     pub driver: ::prost::alloc::string::String,
-    /// For the driver, such as max-size.
+    /// Driver options, such as max-size.
     #[prost(map = "string, string", tag = "2")]
     pub options: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
 }
-/// What the agent asks of a container while it runs. An instance is Ready when startup has passed, readiness passes, and
-/// Docker's health check (if there is one) does.
+/// Probes that the agent runs against a running container. An instance is Ready once the startup probe has passed and
+/// while the readiness probe and Docker's health check, if any, pass.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Probes {
-    /// Passes once; until then the others wait. Failing for good ends the attempt: restarted by policy.
+    /// Must pass once before the other probes start. If it exhausts its retries, the attempt fails and the restart policy
+    /// applies.
     #[prost(message, optional, tag = "1")]
     pub startup: ::core::option::Option<Probe>,
-    /// Ready only while it passes; nothing happens to the container when it does not.
+    /// The instance is Ready only while this probe passes. Failures do not affect the container.
     #[prost(message, optional, tag = "2")]
     pub readiness: ::core::option::Option<Probe>,
-    /// Failing for good ends the attempt: stopped with grace, restarted by policy.
+    /// If this probe exhausts its retries, the container is stopped gracefully and the restart policy applies.
     #[prost(message, optional, tag = "3")]
     pub liveness: ::core::option::Option<Probe>,
 }
-/// One question, asked again and again.
+/// A periodic check of a container.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Probe {
-    /// From one test to the next; absent = 10 s, at least 100 ms.
+    /// Interval between checks, at least 100 ms. Default: 10 s.
     #[prost(message, optional, tag = "5")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// A test that takes longer has failed; absent = 1 s.
+    /// A check that takes longer than this fails. Default: 1 s.
     #[prost(message, optional, tag = "6")]
     pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Failures in a row that count as one; 0 = 3.
+    /// Number of consecutive failed checks before the probe fails. Default: 3.
     #[prost(uint32, tag = "7")]
     pub retries: u32,
-    /// Passes in a row after a failure; 0 = 1. More only for readiness.
+    /// Number of consecutive successful checks required after a failure. Only readiness probes allow more than 1. Default:
+    /// 1.
     #[prost(uint32, tag = "8")]
     pub successes: u32,
-    /// Failures of startup and liveness this soon after the process began do not count, before the first pass.
+    /// Startup and liveness failures are ignored for this long after the process starts, or until the first success.
     #[prost(message, optional, tag = "9")]
     pub start_period: ::core::option::Option<::prost_types::Duration>,
-    /// Between two tests before the first pass, while failures do not count; absent = 1 s, or the interval if shorter.
+    /// Interval between checks before the first success, while failures are ignored. Default: 1 s, or `interval` if that
+    /// is shorter.
     #[prost(message, optional, tag = "10")]
     pub start_interval: ::core::option::Option<::prost_types::Duration>,
-    /// What is asked. Required.
+    /// The check to perform. Required.
     #[prost(oneof = "probe::Test", tags = "1, 2, 3, 4")]
     pub test: ::core::option::Option<probe::Test>,
 }
 /// Nested message and enum types in `Probe`.
 pub mod probe {
-    /// What is asked. Required.
+    /// The check to perform. Required.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Test {
         /// An HTTP request.
@@ -5930,65 +5969,65 @@ pub mod probe {
         /// A TCP connection.
         #[prost(message, tag = "2")]
         Tcp(super::TcpProbe),
-        /// A call of the gRPC health service.
+        /// A call to the gRPC health service.
         #[prost(message, tag = "3")]
         Grpc(super::GrpcProbe),
-        /// A program in the container; passes with exit code 0.
+        /// A command in the container. Exit code 0 passes.
         #[prost(message, tag = "4")]
         Exec(super::CommandLine),
     }
 }
-/// GET; 200 to 399 passes, redirects are not followed.
+/// An HTTP GET request. A status from 200 to 399 passes, and redirects are not followed.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HttpProbe {
-    /// Of the container. Required.
+    /// The container port. Required.
     #[prost(uint32, tag = "1")]
     pub port: u32,
-    /// Empty = /.
+    /// Default: /.
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// Host among them, if it matters.
+    /// Request headers, which can include Host.
     #[prost(map = "string, string", tag = "3")]
     pub headers: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
 }
-/// A connection can be opened.
+/// Passes if a TCP connection can be opened.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TcpProbe {
-    /// Of the container. Required.
+    /// The container port. Required.
     #[prost(uint32, tag = "1")]
     pub port: u32,
 }
-/// grpc.health.v1.Health/Check answers SERVING.
+/// Passes if grpc.health.v1.Health/Check returns SERVING.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GrpcProbe {
-    /// Of the container. Required.
+    /// The container port. Required.
     #[prost(uint32, tag = "1")]
     pub port: u32,
-    /// Empty = the whole server.
+    /// The service to check. If empty, the overall server health is checked.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
 }
-/// A config in the container: a file that can only be read.
+/// A config mounted into the container as a read-only file.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ConfigMount {
-    /// Name of the config. It must exist, and cannot be deleted while a service names it.
+    /// Name of the config. It must exist, and it cannot be deleted while a service references it.
     #[prost(string, tag = "1")]
     pub config: ::prost::alloc::string::String,
-    /// Set by the cluster: what the name means.
+    /// The ID that the name resolves to. Set by the cluster.
     #[prost(string, tag = "2")]
     pub config_id: ::prost::alloc::string::String,
-    /// Absolute path in the container; empty = /<config>.
+    /// Absolute path in the container. Default: /<config>.
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
     /// Owner of the file.
@@ -5997,17 +6036,18 @@ pub struct ConfigMount {
     /// Group of the file.
     #[prost(uint32, tag = "5")]
     pub gid: u32,
-    /// Permissions; absent = 0444 (octal).
+    /// File permissions. Default: 0444 (octal).
     #[prost(uint32, optional, tag = "6")]
     pub mode: ::core::option::Option<u32>,
-    /// Placeholders such as {{.Node.Hostname}} are filled in for each instance.
+    /// Expands placeholders such as {{.Node.Hostname}} for each instance.
     #[prost(bool, tag = "7")]
     pub template: bool,
-    /// `config` is the name of a secret. Its file exists only in the node's memory; default path: /run/secrets/<name>.
+    /// `config` refers to a secret. The file exists only in the node's memory, and its default path is
+    /// /run/secrets/<name>.
     #[prost(bool, tag = "8")]
     pub secret: bool,
 }
-/// A limit of the container's processes, setrlimit(2).
+/// A resource limit for the container's processes; see setrlimit(2).
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -6015,17 +6055,17 @@ pub struct Ulimit {
     /// nofile, nproc, core, ...
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// -1 = unlimited.
+    /// The soft limit; -1 means unlimited.
     #[prost(int64, tag = "2")]
     pub soft: i64,
-    /// -1 = unlimited; not below soft.
+    /// The hard limit, which must not be lower than soft; -1 means unlimited.
     #[prost(int64, tag = "3")]
     pub hard: i64,
 }
-/// A path in the container that is backed by something outside it.
+/// A bind, volume or tmpfs mount.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mount {
-    /// What is behind it. Required.
+    /// The mount type. Required.
     #[prost(enumeration = "MountKind", tag = "1")]
     pub kind: i32,
     /// Host path (bind) or volume name; empty for tmpfs and anonymous volumes.
@@ -6034,131 +6074,132 @@ pub struct Mount {
     /// Absolute path in the container.
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
-    /// Mounted read-only.
+    /// Whether the mount is read-only.
     #[prost(bool, tag = "4")]
     pub read_only: bool,
-    /// What only one kind of mount has.
+    /// Options specific to a mount type.
     #[prost(message, optional, tag = "5")]
     pub options: ::core::option::Option<MountOptions>,
 }
-/// What only one kind of mount has.
+/// Options specific to a mount type.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MountOptions {
-    /// Bind: private, rprivate, shared, rshared, slave or rslave; empty = rprivate.
+    /// For bind mounts: private, rprivate, shared, rshared, slave or rslave. Default: rprivate.
     #[prost(string, tag = "1")]
     pub propagation: ::prost::alloc::string::String,
-    /// Volume: a new one does not begin with what the image has at the path.
+    /// For volumes: do not populate a new volume with the image's data at the target path.
     #[prost(bool, tag = "2")]
     pub no_copy: bool,
-    /// Volume: only this folder of it.
+    /// For volumes: mount only this subdirectory.
     #[prost(string, tag = "3")]
     pub subpath: ::prost::alloc::string::String,
-    /// Volume: who makes it when it is not there; empty = the engine's local driver.
+    /// For volumes: the driver that creates the volume if it does not exist. Default: the engine's local driver.
     #[prost(string, tag = "4")]
     pub driver: ::prost::alloc::string::String,
-    /// Volume: for the driver, when it is made.
+    /// For volumes: driver options used when the volume is created.
     #[prost(map = "string, string", tag = "5")]
     pub driver_options: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Volume: when it is made.
+    /// For volumes: labels set when the volume is created.
     #[prost(map = "string, string", tag = "6")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Tmpfs: 0 = half of the memory of the node.
+    /// For tmpfs: the size. Default: half of the node's memory.
     #[prost(uint64, tag = "7")]
     pub size_bytes: u64,
-    /// Tmpfs: permissions; 0 = 1777 (octal).
+    /// For tmpfs: the permissions. Default: 1777 (octal).
     #[prost(uint32, tag = "8")]
     pub mode: u32,
 }
-/// Docker's own health check. An instance is Ready when it passes.
+/// Docker's built-in health check. An instance is Ready when it passes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Healthcheck {
-    /// Between two tests; absent = 30 s.
+    /// Interval between checks. Default: 30 s.
     #[prost(message, optional, tag = "4")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// Of one test; absent = 30 s.
+    /// Timeout for each check. Default: 30 s.
     #[prost(message, optional, tag = "5")]
     pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Failures in a row that make it unhealthy; 0 = 3.
+    /// Number of consecutive failures before the container is unhealthy. Default: 3.
     #[prost(uint32, tag = "6")]
     pub retries: u32,
-    /// Failures within this time after the start do not count.
+    /// Failures are ignored for this long after the container starts.
     #[prost(message, optional, tag = "7")]
     pub start_period: ::core::option::Option<::prost_types::Duration>,
-    /// Between two tests within start_period; absent = 5 s. Docker before 25 does not know it and keeps to interval.
+    /// Interval between checks during start_period. Docker versions before 25 ignore it and use `interval`. Default: 5 s.
     #[prost(message, optional, tag = "8")]
     pub start_interval: ::core::option::Option<::prost_types::Duration>,
-    /// What is run. Required.
+    /// The check to perform. Required.
     #[prost(oneof = "healthcheck::Test", tags = "1, 2, 3")]
     pub test: ::core::option::Option<healthcheck::Test>,
 }
 /// Nested message and enum types in `Healthcheck`.
 pub mod healthcheck {
-    /// What is run. Required.
+    /// The check to perform. Required.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Test {
-        /// Switches the image's HEALTHCHECK off.
+        /// Disables the image's HEALTHCHECK.
         #[prost(bool, tag = "1")]
         Disabled(bool),
-        /// A program with arguments.
+        /// A command with arguments.
         #[prost(message, tag = "2")]
         Exec(super::CommandLine),
-        /// A line for the container's shell.
+        /// A command line to run with the container's shell.
         #[prost(string, tag = "3")]
         Shell(::prost::alloc::string::String),
     }
 }
-/// A program with arguments.
+/// A command with arguments.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CommandLine {
-    /// At least the program.
+    /// The executable followed by its arguments. Must not be empty.
     #[prost(string, repeated, tag = "1")]
     pub words: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What the scheduler sets aside and what the kernel enforces.
+/// Resource reservations and limits.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ResourceRequirements {
-    /// Set aside on the node.
+    /// Resources that the scheduler reserves on the node.
     #[prost(message, optional, tag = "1")]
     pub reservation: ::core::option::Option<Resources>,
-    /// Enforced; 0 = no limit.
+    /// Limits that the kernel enforces; 0 means unlimited.
     #[prost(message, optional, tag = "2")]
     pub limit: ::core::option::Option<Resources>,
-    /// Processes and threads at the same time; absent = 4,096.
+    /// Maximum number of concurrent processes and threads. Default: 4,096.
     #[prost(uint32, optional, tag = "3")]
     pub pids: ::core::option::Option<u32>,
 }
 /// When the agent starts the next attempt on the same node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestartPolicy {
-    /// Absent = any; of a job, on-failure.
+    /// Default: any, or on-failure for jobs.
     #[prost(enumeration = "RestartCondition", tag = "1")]
     pub condition: i32,
-    /// Wait before every restart, the same each time unless max_delay is set. Absent = the first at once, then 1 s,
-    /// doubling. Waits that double are shortened by up to a quarter, so that what fell together does not rise together.
+    /// Delay before each restart, which is constant unless max_delay is set. By default, the first restart is immediate,
+    /// and later ones use exponential backoff starting at 1 s. Backoff delays are shortened by up to 25% of jitter, so
+    /// that instances that failed together do not restart together.
     #[prost(message, optional, tag = "2")]
     pub delay: ::core::option::Option<::prost_types::Duration>,
-    /// Restarts within `window` before the instance is given up and replaced; absent = no bound.
+    /// Maximum number of restarts within `window` before the instance is abandoned and replaced. Default: unlimited.
     #[prost(uint32, optional, tag = "3")]
     pub max_attempts: ::core::option::Option<u32>,
-    /// Absent = since the instance began.
+    /// The window for max_attempts. Default: the lifetime of the instance.
     #[prost(message, optional, tag = "4")]
     pub window: ::core::option::Option<::prost_types::Duration>,
-    /// Waits double up to this; absent = 5 min, or with a delay no doubling.
+    /// Upper bound for the exponential backoff. Default: 5 min, or no backoff if `delay` is set.
     #[prost(message, optional, tag = "5")]
     pub max_delay: ::core::option::Option<::prost_types::Duration>,
-    /// After running this long waits begin anew; absent = 10 min.
+    /// The backoff resets after the container has run for this long. Default: 10 min.
     #[prost(message, optional, tag = "6")]
     pub reset_after: ::core::option::Option<::prost_types::Duration>,
 }
@@ -6168,14 +6209,14 @@ pub struct PortSpec {
     /// 1 to 65535.
     #[prost(uint32, tag = "1")]
     pub container_port: u32,
-    /// In ingress mode: the port of every node (0 = a dynamic port of the instance's node only).
-    /// In host mode: the port of the instance's node; required.
+    /// In ingress mode, the port that every node listens on; with 0, only a dynamic port on the instance's node is used.
+    /// In host mode, the port on the instance's node, which is required.
     #[prost(uint32, tag = "2")]
     pub published_port: u32,
-    /// Absent = tcp.
+    /// Default: tcp.
     #[prost(enumeration = "Protocol", tag = "3")]
     pub protocol: i32,
-    /// Absent = ingress.
+    /// Default: ingress.
     #[prost(enumeration = "PublishMode", tag = "4")]
     pub mode: i32,
 }
@@ -6186,11 +6227,11 @@ pub struct CreateServiceRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
@@ -6198,19 +6239,20 @@ pub struct CreateServiceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateServiceResponse {
-    /// As created; without id when validate_only.
+    /// The created service. It has no ID if validate_only is set.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
-    /// The spec is accepted, and cannot run as the cluster is now: one sentence each, beginning with the field.
+    /// Reasons why the accepted spec cannot run on the cluster in its current state. Each is one sentence that starts with
+    /// the field name.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetServiceRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -6218,28 +6260,29 @@ pub struct GetServiceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetServiceResponse {
-    /// As it is now.
+    /// The service's current state.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListServicesRequest {
-    /// At most this many; 0 = 100, more than 1,000 = 1,000. Large services are fewer a page: it ends at about 2 MiB.
+    /// Maximum number of results per page. The default is 100, and values above 1,000 are treated as 1,000. A page can
+    /// have fewer results, because its size is limited to about 2 MiB.
     #[prost(uint32, tag = "1")]
     pub page_size: u32,
-    /// next_page_token of the page before.
+    /// The next_page_token from the previous page.
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
-    /// Only services with all of these labels; an empty value matches any.
+    /// Lists only services that have all of these labels. An empty value matches any value.
     #[prost(map = "string, string", tag = "4")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Only runs of the job with this id or name; empty = all services, runs included.
+    /// If set, lists only the runs of the job with this ID or name. Otherwise, lists all services, including runs.
     #[prost(string, tag = "20")]
     pub runs_of: ::prost::alloc::string::String,
 }
@@ -6247,13 +6290,13 @@ pub struct ListServicesRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListServicesResponse {
-    /// In the order of their ids.
+    /// Sorted by ID.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<Service>,
     /// Empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
-    /// The list is as of this revision.
+    /// The revision that the list reflects.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
@@ -6261,25 +6304,25 @@ pub struct ListServicesResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateServiceRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// The whole new spec, or with update_mask the fields that it names. Required.
+    /// The complete new spec or, with update_mask, the fields listed in the mask. Required.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
-    /// The fields of the spec to change, such as container.image or replicated.replicas; all others stay as they are, also
-    /// those that the caller's protos do not know. A field that is named here and absent in spec is cleared. Lists and maps
-    /// are replaced as a whole. Absent, empty or "*" = the whole spec is replaced.
+    /// The spec fields to change, such as container.image or replicated.replicas. All other fields are left unchanged,
+    /// including those unknown to the caller's protos. A field that is listed here but unset in spec is cleared. Lists and
+    /// maps are replaced as a whole. If the mask is unset, empty or "*", the entire spec is replaced.
     #[prost(message, optional, tag = "6")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
@@ -6287,10 +6330,11 @@ pub struct UpdateServiceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateServiceResponse {
-    /// As it is now, or would be with validate_only.
+    /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
-    /// The spec is accepted, and cannot run as the cluster is now: one sentence each, beginning with the field.
+    /// Reasons why the accepted spec cannot run on the cluster in its current state. Each is one sentence that starts with
+    /// the field name.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -6298,29 +6342,30 @@ pub struct UpdateServiceResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ApplyServiceRequest {
-    /// Required; its name decides between create and update.
+    /// The name in the spec determines whether this is a create or an update. Required.
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Of the existing service; see api.proto.
+    /// The etag of the existing service; see api.proto.
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyServiceResponse {
-    /// As it is now, or would be with validate_only.
+    /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
-    /// What the call did (or would do, when validate_only).
+    /// What the call did, or would do with validate_only.
     #[prost(enumeration = "ApplyResult", tag = "2")]
     pub result: i32,
-    /// The spec is accepted, and cannot run as the cluster is now: one sentence each, beginning with the field.
+    /// Reasons why the accepted spec cannot run on the cluster in its current state. Each is one sentence that starts with
+    /// the field name.
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -6328,20 +6373,20 @@ pub struct ApplyServiceResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScaleServiceRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// New number of replicas; required (0 is a service at rest).
+    /// The new number of replicas; 0 stops the service. Required.
     #[prost(uint32, optional, tag = "2")]
     pub replicas: ::core::option::Option<u32>,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
@@ -6349,29 +6394,29 @@ pub struct ScaleServiceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScaleServiceResponse {
-    /// As it is now, or would be with validate_only.
+    /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControlRolloutRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// What to do. Required.
+    /// The action to perform. Required.
     #[prost(enumeration = "RolloutControl", tag = "2")]
     pub control: i32,
-    /// To go back to this generation; 0 = the one before. Only with ROLLOUT_CONTROL_UNDO.
+    /// The generation to roll back to. Applies only to ROLLOUT_CONTROL_UNDO. Default: the previous generation.
     #[prost(uint64, tag = "3")]
     pub to_generation: u64,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "5")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
@@ -6379,7 +6424,7 @@ pub struct ControlRolloutRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ControlRolloutResponse {
-    /// As it is now, or would be with validate_only.
+    /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
@@ -6387,17 +6432,17 @@ pub struct ControlRolloutResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RunJobRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
@@ -6405,26 +6450,26 @@ pub struct RunJobRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RunJobResponse {
-    /// The run: of a job with a schedule a service of its own, else the job itself.
+    /// The run: a separate service for a scheduled job, otherwise the job itself.
     #[prost(message, optional, tag = "1")]
     pub run: ::core::option::Option<Service>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControlScheduleRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// What to do. Required.
+    /// The action to perform. Required.
     #[prost(enumeration = "ScheduleControl", tag = "2")]
     pub control: i32,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
@@ -6432,16 +6477,16 @@ pub struct ControlScheduleRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ControlScheduleResponse {
-    /// As it is now, or would be with validate_only.
+    /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServiceGenerationsRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -6449,22 +6494,22 @@ pub struct ListServiceGenerationsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListServiceGenerationsResponse {
-    /// The present one first, then the kept ones, newest first; at most 11.
+    /// The current generation, followed by the retained ones, latest first; at most 11.
     #[prost(message, repeated, tag = "1")]
     pub generations: ::prost::alloc::vec::Vec<ServiceGeneration>,
 }
-/// A spec that a service has or had.
+/// A current or previous spec of a service.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceGeneration {
-    /// Version of the spec; ControlRollout can go back to it.
+    /// Version of the spec, which ControlRollout can roll back to.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// As it was then, with the replicas of then.
+    /// The spec at that generation, including its replica count at the time.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Instances that run it and are wanted.
+    /// Number of desired instances that run this generation.
     #[prost(uint32, tag = "3")]
     pub instances: u32,
 }
@@ -6472,17 +6517,17 @@ pub struct ServiceGeneration {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteServiceRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
@@ -6490,7 +6535,7 @@ pub struct DeleteServiceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteServiceResponse {
-    /// With deleting set.
+    /// The service, with `deleting` set.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
@@ -6498,18 +6543,18 @@ pub struct DeleteServiceResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchServicesRequest {
-    /// Resume after this revision; 0 = begin with a snapshot.
+    /// Resume after this revision; 0 starts with a snapshot.
     #[prost(uint64, tag = "1")]
     pub after_revision: u64,
-    /// Only this service (id or name); empty = all.
+    /// If set, watches only this service (ID or name).
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// Also send a service when only its status changes, so that ServiceStatus.readiness can be waited for. The same status
-    /// may come again.
+    /// Also send a service when only its status changes, so that clients can wait on ServiceStatus.readiness. The same
+    /// status can be sent more than once.
     #[prost(bool, tag = "3")]
     pub include_status: bool,
-    /// Only services with all of these labels; an empty value matches any. A service that is changed and does not have them
-    /// is sent as CHANGE_TYPE_DELETED, because it may have had them before.
+    /// Watches only services that have all of these labels. An empty value matches any value. A changed service that does
+    /// not match is sent as CHANGE_TYPE_DELETED, because it may have matched before.
     #[prost(map = "string, string", tag = "4")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -6527,16 +6572,16 @@ pub mod watch_services_response {
     /// See Synced in api.proto for the order.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// One service that exists when the watch begins.
+        /// A service that exists when the watch starts.
         #[prost(message, tag = "1")]
         Snapshot(super::Service),
-        /// All that exist have been sent.
+        /// All existing services have been sent.
         #[prost(message, tag = "2")]
         Synced(super::Synced),
-        /// What one revision changed.
+        /// The changes made by one revision.
         #[prost(message, tag = "3")]
         Changes(super::ServiceChanges),
-        /// Nothing that concerns the watch happened up to here.
+        /// No relevant changes occurred up to this revision.
         #[prost(message, tag = "4")]
         Bookmark(super::Bookmark),
     }
@@ -6546,19 +6591,19 @@ pub mod watch_services_response {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceChanges {
-    /// Resume after this one.
+    /// Pass this revision as after_revision to resume the watch.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Each service at most once.
+    /// At most one entry per service.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<ServiceChange>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceChange {
-    /// Created or changed, or gone.
+    /// Whether the object was upserted or deleted.
     #[prost(enumeration = "ChangeType", tag = "1")]
     pub r#type: i32,
-    /// As it is now; of one that is gone, as it was last.
+    /// The service's current state, or its last state if it was deleted.
     #[prost(message, optional, tag = "2")]
     pub service: ::core::option::Option<Service>,
 }
@@ -6566,13 +6611,13 @@ pub struct ServiceChange {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PlanServicesRequest {
-    /// As ApplyService would get them.
+    /// The specs, as they would be passed to ApplyService.
     #[prost(message, repeated, tag = "1")]
     pub specs: ::prost::alloc::vec::Vec<ServiceSpec>,
-    /// Ids or names of services to remove.
+    /// IDs or names of services to remove.
     #[prost(string, repeated, tag = "2")]
     pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// FAILED_PRECONDITION when these services are no longer as they were in the plan with this etag.
+    /// If set, the call fails with FAILED_PRECONDITION if these services have changed since the plan with this etag.
     #[prost(string, tag = "3")]
     pub plan_etag: ::prost::alloc::string::String,
 }
@@ -6583,53 +6628,53 @@ pub struct PlanServicesResponse {
     /// Slots that change, in this order: created, replaced, preempted, removed, pending.
     #[prost(message, repeated, tag = "1")]
     pub instances: ::prost::alloc::vec::Vec<PlannedInstance>,
-    /// Of the services named: their generations and specs, or that they are not there.
+    /// An etag that covers the generations and specs of the specified services, or their absence.
     #[prost(string, tag = "2")]
     pub plan_etag: ::prost::alloc::string::String,
-    /// For conditional writes, by name of those specs whose service is there.
+    /// Etags for conditional writes, keyed by name, for the specs whose service exists.
     #[prost(map = "string, string", tag = "3")]
     pub etags: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
 }
-/// What happens to one slot.
+/// The planned change for one slot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedInstance {
-    /// Of services that are not there yet it has no meaning.
+    /// ID of the service. Not meaningful for services that do not exist yet.
     #[prost(string, tag = "1")]
     pub service_id: ::prost::alloc::string::String,
     /// Name of the service.
     #[prost(string, tag = "2")]
     pub service_name: ::prost::alloc::string::String,
-    /// Service and slot.
+    /// Instance name, which consists of the service name and the slot.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// What becomes of it.
+    /// The type of change.
     #[prost(enumeration = "PlannedChange", tag = "4")]
     pub change: i32,
-    /// Empty = it is nowhere now.
+    /// The current node. Empty if the slot is not placed.
     #[prost(string, tag = "5")]
     pub from_node_name: ::prost::alloc::string::String,
-    /// Empty = it will be nowhere.
+    /// The planned node. Empty if the slot will not be placed.
     #[prost(string, tag = "6")]
     pub to_node_name: ::prost::alloc::string::String,
-    /// Why it is pending, or gives way; empty when there is nothing to say.
+    /// Why the instance would be pending or preempted. May be empty.
     #[prost(string, tag = "7")]
     pub reason: ::prost::alloc::string::String,
 }
-/// Where a rollout stands.
+/// The phase of the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RolloutPhase {
     Unspecified = 0,
     /// Instances are being replaced.
     Running = 1,
-    /// The canaries are Ready; a user promotes or goes back.
+    /// The canaries are Ready and are waiting for a user to promote or roll back.
     AwaitingPromotion = 2,
-    /// Nothing more is replaced until a user resumes or goes back.
+    /// No more instances are replaced until a user resumes or rolls back.
     Paused = 3,
-    /// Every instance runs it and has been watched.
+    /// All instances run the new generation and have completed their monitoring period.
     Completed = 4,
 }
 impl RolloutPhase {
@@ -6658,21 +6703,21 @@ impl RolloutPhase {
         }
     }
 }
-/// Whether a service runs as its spec says.
+/// Whether a service is running as specified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReadinessState {
     Unspecified = 0,
-    /// Not yet: the masters and agents are working on it. It can take for ever, for example when the container ends soon
-    /// after each start, so wait with a deadline.
+    /// The masters and agents are still working toward the spec. This can last indefinitely, for example if the container
+    /// is in a crash loop, so wait with a deadline.
     Converging = 1,
-    /// As many instances as wanted are Ready, all of them run the present spec, and the rollout is complete. Of a job: it
-    /// has completed. Of a job with a schedule: it has been accepted.
+    /// The desired number of instances are Ready, all run the current spec, and the rollout is complete. A job is healthy
+    /// once it has completed, and a scheduled job once it has been accepted.
     Healthy = 2,
-    /// It will not get there unless a user acts. After an automatic rollback it stays so until the next change by a user:
-    /// an earlier spec runs, and not the one that was asked for.
+    /// The service will not converge without user action. After an automatic rollback, this state persists until a user
+    /// makes another change, because an earlier spec is running instead of the requested one.
     Failed = 3,
-    /// The canaries are ready: ControlRollout promotes them or goes back.
+    /// The canaries are ready. Use ControlRollout to promote them or roll back.
     AwaitingPromotion = 4,
 }
 impl ReadinessState {
@@ -6701,17 +6746,17 @@ impl ReadinessState {
         }
     }
 }
-/// What becomes of a run whose time comes while an earlier one is under way.
+/// How to handle a run that falls due while an earlier run is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Concurrency {
-    /// Allow.
+    /// Defaults to allow.
     Unspecified = 0,
-    /// Both run.
+    /// The runs proceed concurrently.
     Allow = 1,
-    /// It is skipped.
+    /// The new run is skipped.
     Forbid = 2,
-    /// The earlier one is deleted.
+    /// The earlier run is deleted.
     Replace = 3,
 }
 impl Concurrency {
@@ -6738,15 +6783,15 @@ impl Concurrency {
         }
     }
 }
-/// What becomes of times that passed while there was no leader.
+/// How to handle runs that fell due while there was no leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MissedRuns {
-    /// Run once.
+    /// Defaults to run once.
     Unspecified = 0,
-    /// The latest of them is run, however many they were.
+    /// Only the latest missed run is started.
     RunOnce = 1,
-    /// None of them is run.
+    /// All missed runs are skipped.
     Skip = 2,
 }
 impl MissedRuns {
@@ -6771,17 +6816,17 @@ impl MissedRuns {
         }
     }
 }
-/// What must be true of a service that is waited for.
+/// The condition that a dependency must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum DependencyCondition {
-    /// Started.
+    /// Defaults to started.
     Unspecified = 0,
-    /// One of its instances runs, or has ended well.
+    /// At least one instance is running or has exited successfully.
     Started = 1,
-    /// All its instances are Ready.
+    /// All instances are Ready.
     Healthy = 2,
-    /// The job has completed; of one with a schedule: its latest run.
+    /// The job has completed. For a scheduled job, this refers to its latest run.
     CompletedSuccessfully = 3,
 }
 impl DependencyCondition {
@@ -6810,15 +6855,15 @@ impl DependencyCondition {
         }
     }
 }
-/// Which comes first when an instance is replaced.
+/// The order of operations when an instance is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum UpdateOrder {
-    /// Stop first.
+    /// Defaults to stop first.
     Unspecified = 0,
-    /// The old instance has stopped before the new one starts.
+    /// The old instance stops before the new one starts.
     StopFirst = 1,
-    /// The new instance is Ready before the old one stops; a service with a port in host mode is replaced stop-first.
+    /// The new instance becomes Ready before the old one stops. Services with a host-mode port always use stop-first.
     StartFirst = 2,
 }
 impl UpdateOrder {
@@ -6843,17 +6888,17 @@ impl UpdateOrder {
         }
     }
 }
-/// What becomes of a rollout that fails.
+/// The action to take when a rollout fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum FailureAction {
-    /// Pause.
+    /// Defaults to pause.
     Unspecified = 0,
-    /// Nothing more is replaced until a user says so.
+    /// No more instances are replaced until a user intervenes.
     Pause = 1,
-    /// The failure is told and the rollout goes on.
+    /// The failure is reported, and the rollout continues.
     Continue = 2,
-    /// The generation before comes back.
+    /// The service is rolled back to the previous generation.
     Rollback = 3,
 }
 impl FailureAction {
@@ -6880,16 +6925,16 @@ impl FailureAction {
         }
     }
 }
-/// Where a job stands.
+/// The phase of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum JobPhase {
     Unspecified = 0,
-    /// Slots run or wait to run.
+    /// Slots are running or waiting to run.
     Running = 1,
-    /// Every slot has ended with exit code 0.
+    /// Every slot has exited with code 0.
     Completed = 2,
-    /// It is over, and not every slot has ended with exit code 0.
+    /// The job has finished, and not every slot exited with code 0.
     Failed = 3,
 }
 impl JobPhase {
@@ -6916,17 +6961,17 @@ impl JobPhase {
         }
     }
 }
-/// When a node asks the registry for an image. An instance that is restarted runs what it ran.
+/// When a node pulls an image from the registry. A restarted instance keeps using the same image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum PullPolicy {
-    /// Where the image is missing, and for each new instance when it has no tag or `latest`.
+    /// By default, the image is pulled if it is missing, and for every new instance if it has no tag or the `latest` tag.
     Unspecified = 0,
-    /// For each new instance; what the node has will do when the registry does not answer.
+    /// Pull for every new instance. If the registry is unreachable, the local image is used.
     Always = 1,
-    /// Where it is missing.
+    /// Pull only if the image is missing.
     Missing = 2,
-    /// Never: a node without it refuses the instance.
+    /// Never pull. A node that does not have the image rejects the instance.
     Never = 3,
 }
 impl PullPolicy {
@@ -6953,16 +6998,16 @@ impl PullPolicy {
         }
     }
 }
-/// What is behind a mount.
+/// The type of a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MountKind {
     Unspecified = 0,
-    /// A path of the node.
+    /// A path on the node.
     Bind = 1,
-    /// A Docker volume of the node.
+    /// A Docker volume on the node.
     Volume = 2,
-    /// Memory.
+    /// An in-memory file system.
     Tmpfs = 3,
 }
 impl MountKind {
@@ -6989,17 +7034,17 @@ impl MountKind {
         }
     }
 }
-/// Which ends are followed by a restart.
+/// Which exits trigger a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RestartCondition {
-    /// Any.
+    /// Defaults to any.
     Unspecified = 0,
-    /// However it ended.
+    /// Restart regardless of how the container exited.
     Any = 1,
-    /// Exit code other than 0, killed, or unhealthy.
+    /// Restart if the container exited with a non-zero code, was killed or became unhealthy.
     OnFailure = 2,
-    /// None.
+    /// Never restart.
     None = 3,
 }
 impl RestartCondition {
@@ -7030,7 +7075,7 @@ impl RestartCondition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Protocol {
-    /// TCP.
+    /// Defaults to TCP.
     Unspecified = 0,
     /// TCP.
     Tcp = 1,
@@ -7063,11 +7108,11 @@ impl Protocol {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum PublishMode {
-    /// Ingress.
+    /// Defaults to ingress.
     Unspecified = 0,
-    /// Each instance gets a dynamic host port (20000 to 32000) of its node.
+    /// Each instance gets a dynamic host port (20000 to 32000) on its node.
     Ingress = 1,
-    /// Exactly the published port, on the instance's node only.
+    /// The published port is bound directly, and only on the instance's node.
     Host = 2,
 }
 impl PublishMode {
@@ -7092,16 +7137,16 @@ impl PublishMode {
         }
     }
 }
-/// What an Apply did.
+/// The outcome of ApplyService.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ApplyResult {
     Unspecified = 0,
-    /// There was no service of this name.
+    /// No service with this name existed.
     Created = 1,
-    /// The service had another spec.
+    /// The service existed with a different spec.
     Updated = 2,
-    /// The service had this spec already.
+    /// The service already had this spec.
     Unchanged = 3,
 }
 impl ApplyResult {
@@ -7128,18 +7173,19 @@ impl ApplyResult {
         }
     }
 }
-/// A user's word on a rollout.
+/// An action on a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RolloutControl {
     Unspecified = 0,
-    /// Nothing more is replaced.
+    /// Stops replacing instances.
     Pause = 1,
-    /// Goes on; earlier failures are forgotten.
+    /// Resumes the rollout and resets its failure count.
     Resume = 2,
-    /// Goes on after its canaries.
+    /// Promotes the canaries and continues the rollout.
     Promote = 3,
-    /// Goes back to an earlier spec, with the replicas of now. Instances that still run it are not restarted.
+    /// Rolls back to an earlier spec, keeping the current replica count. Instances that still run that spec are not
+    /// restarted.
     Undo = 4,
 }
 impl RolloutControl {
@@ -7168,14 +7214,14 @@ impl RolloutControl {
         }
     }
 }
-/// A user's word on a schedule.
+/// An action on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ScheduleControl {
     Unspecified = 0,
-    /// No run is begun any more.
+    /// Stops starting new runs.
     Suspend = 1,
-    /// Runs are begun again, from the next due time on.
+    /// Starts runs again from the next scheduled time.
     Resume = 2,
 }
 impl ScheduleControl {
@@ -7204,15 +7250,15 @@ impl ScheduleControl {
 #[repr(i32)]
 pub enum PlannedChange {
     Unspecified = 0,
-    /// It is nowhere now, and starts.
+    /// A new instance is started.
     Created = 1,
-    /// Stopped, and created again as it shall be, perhaps elsewhere.
+    /// The instance is stopped and recreated with the new spec, possibly on another node.
     Replaced = 2,
-    /// It makes room for what is more important, and comes back where there is room.
+    /// The instance is preempted by a higher-priority one and is rescheduled where there is capacity.
     Preempted = 3,
-    /// It is no longer wanted.
+    /// The instance is no longer needed.
     Removed = 4,
-    /// It finds no node, or waits for something.
+    /// The instance does not fit on any node or is waiting for something.
     Pending = 5,
 }
 impl PlannedChange {
@@ -7254,7 +7300,7 @@ pub mod service_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Services: what the user wants to run.
+    /// Manages services, the workloads that users want to run.
     #[derive(Debug, Clone)]
     pub struct ServiceServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7324,7 +7370,7 @@ pub mod service_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Creates a service. ALREADY_EXISTS when the name is taken, INVALID_ARGUMENT with every bad field.
+        /// Creates a service. Fails with ALREADY_EXISTS if the name is taken. INVALID_ARGUMENT lists every invalid field.
         pub async fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
@@ -7334,7 +7380,7 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/CreateService", request.into_request()).await
         }
-        /// One service by id or name. NOT_FOUND when there is none.
+        /// Returns a service by ID or name. Fails with NOT_FOUND if it does not exist.
         pub async fn get_service(
             &mut self,
             request: impl tonic::IntoRequest<super::GetServiceRequest>,
@@ -7344,7 +7390,7 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/GetService", request.into_request()).await
         }
-        /// Services in order of id.
+        /// Lists services, sorted by ID.
         pub async fn list_services(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServicesRequest>,
@@ -7354,8 +7400,8 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ListServices", request.into_request()).await
         }
-        /// Replaces the spec of an existing service, or with update_mask some of its fields; its name and mode kind cannot
-        /// change. An equal spec changes nothing.
+        /// Replaces the spec of an existing service, or only the fields in update_mask. The name and the kind of mode are
+        /// immutable. An identical spec has no effect.
         pub async fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
@@ -7365,7 +7411,7 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/UpdateService", request.into_request()).await
         }
-        /// Creates the service named in the spec, or updates it when it exists.
+        /// Creates the service named in the spec, or updates it if it exists.
         pub async fn apply_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyServiceRequest>,
@@ -7375,8 +7421,8 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ApplyService", request.into_request()).await
         }
-        /// What applying these specs, and removing those services, would do to instances everywhere: the real planner and
-        /// scheduler on a copy of the state. Changes nothing.
+        /// Returns the cluster-wide effect on instances of applying and removing the given services. Runs the real planner and
+        /// scheduler on a copy of the state, and has no side effects.
         pub async fn plan_services(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanServicesRequest>,
@@ -7386,7 +7432,7 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/PlanServices", request.into_request()).await
         }
-        /// Sets the number of replicas. FAILED_PRECONDITION for a global service.
+        /// Sets the number of replicas. Fails with FAILED_PRECONDITION for a global service.
         pub async fn scale_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ScaleServiceRequest>,
@@ -7396,7 +7442,8 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ScaleService", request.into_request()).await
         }
-        /// Stops all instances gracefully, then forgets the service. Answers at once; watch or get to see it gone.
+        /// Stops all instances gracefully, then deletes the service. Returns immediately; watch or poll the service to see
+        /// when it is gone.
         pub async fn delete_service(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteServiceRequest>,
@@ -7406,8 +7453,8 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/DeleteService", request.into_request()).await
         }
-        /// A user's word on the rollout of the service: pause, resume, promote, go back. FAILED_PRECONDITION when there is
-        /// no rollout under way, or nothing to go back to.
+        /// Pauses, resumes, promotes or rolls back a service's rollout. Fails with FAILED_PRECONDITION if no rollout is in
+        /// progress or there is nothing to roll back to.
         pub async fn control_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::ControlRolloutRequest>,
@@ -7417,7 +7464,7 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ControlRollout", request.into_request()).await
         }
-        /// The specs that can be gone back to, newest first, and the present one before them.
+        /// Lists the current spec, followed by the specs available for rollback, latest first.
         pub async fn list_service_generations(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServiceGenerationsRequest>,
@@ -7427,15 +7474,16 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ListServiceGenerations", request.into_request()).await
         }
-        /// Runs a job now, whatever its schedule and concurrency policy say; a job without a schedule is run anew.
-        /// FAILED_PRECONDITION when that one still runs, or the service is no job.
+        /// Runs a job now, regardless of its schedule and concurrency policy. A job without a schedule is rerun. Fails with
+        /// FAILED_PRECONDITION if such a job is still running, or if the service is not a job.
         pub async fn run_job(
             &mut self,
             request: impl tonic::IntoRequest<super::RunJobRequest>,
         ) -> std::result::Result<tonic::Response<super::RunJobResponse>, tonic::Status> {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/RunJob", request.into_request()).await
         }
-        /// Suspends or resumes the schedule of a job. Runs under way go on; times that pass meanwhile are not made up for.
+        /// Suspends or resumes a job's schedule. Runs in progress continue, and runs that fall due during the suspension are
+        /// skipped.
         pub async fn control_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::ControlScheduleRequest>,
@@ -7445,7 +7493,7 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ControlSchedule", request.into_request()).await
         }
-        /// Services as they change; the protocol is in api.proto.
+        /// Streams changes to services; see api.proto for the protocol.
         pub async fn watch_services(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchServicesRequest>,
@@ -7485,7 +7533,7 @@ pub mod service_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ServiceServiceServer.
     #[async_trait]
     pub trait ServiceService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a service. ALREADY_EXISTS when the name is taken, INVALID_ARGUMENT with every bad field.
+        /// Creates a service. Fails with ALREADY_EXISTS if the name is taken. INVALID_ARGUMENT lists every invalid field.
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
@@ -7493,7 +7541,7 @@ pub mod service_service_server {
             tonic::Response<super::CreateServiceResponse>,
             tonic::Status,
         >;
-        /// One service by id or name. NOT_FOUND when there is none.
+        /// Returns a service by ID or name. Fails with NOT_FOUND if it does not exist.
         async fn get_service(
             &self,
             request: tonic::Request<super::GetServiceRequest>,
@@ -7501,7 +7549,7 @@ pub mod service_service_server {
             tonic::Response<super::GetServiceResponse>,
             tonic::Status,
         >;
-        /// Services in order of id.
+        /// Lists services, sorted by ID.
         async fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
@@ -7509,8 +7557,8 @@ pub mod service_service_server {
             tonic::Response<super::ListServicesResponse>,
             tonic::Status,
         >;
-        /// Replaces the spec of an existing service, or with update_mask some of its fields; its name and mode kind cannot
-        /// change. An equal spec changes nothing.
+        /// Replaces the spec of an existing service, or only the fields in update_mask. The name and the kind of mode are
+        /// immutable. An identical spec has no effect.
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
@@ -7518,7 +7566,7 @@ pub mod service_service_server {
             tonic::Response<super::UpdateServiceResponse>,
             tonic::Status,
         >;
-        /// Creates the service named in the spec, or updates it when it exists.
+        /// Creates the service named in the spec, or updates it if it exists.
         async fn apply_service(
             &self,
             request: tonic::Request<super::ApplyServiceRequest>,
@@ -7526,8 +7574,8 @@ pub mod service_service_server {
             tonic::Response<super::ApplyServiceResponse>,
             tonic::Status,
         >;
-        /// What applying these specs, and removing those services, would do to instances everywhere: the real planner and
-        /// scheduler on a copy of the state. Changes nothing.
+        /// Returns the cluster-wide effect on instances of applying and removing the given services. Runs the real planner and
+        /// scheduler on a copy of the state, and has no side effects.
         async fn plan_services(
             &self,
             request: tonic::Request<super::PlanServicesRequest>,
@@ -7535,7 +7583,7 @@ pub mod service_service_server {
             tonic::Response<super::PlanServicesResponse>,
             tonic::Status,
         >;
-        /// Sets the number of replicas. FAILED_PRECONDITION for a global service.
+        /// Sets the number of replicas. Fails with FAILED_PRECONDITION for a global service.
         async fn scale_service(
             &self,
             request: tonic::Request<super::ScaleServiceRequest>,
@@ -7543,7 +7591,8 @@ pub mod service_service_server {
             tonic::Response<super::ScaleServiceResponse>,
             tonic::Status,
         >;
-        /// Stops all instances gracefully, then forgets the service. Answers at once; watch or get to see it gone.
+        /// Stops all instances gracefully, then deletes the service. Returns immediately; watch or poll the service to see
+        /// when it is gone.
         async fn delete_service(
             &self,
             request: tonic::Request<super::DeleteServiceRequest>,
@@ -7551,8 +7600,8 @@ pub mod service_service_server {
             tonic::Response<super::DeleteServiceResponse>,
             tonic::Status,
         >;
-        /// A user's word on the rollout of the service: pause, resume, promote, go back. FAILED_PRECONDITION when there is
-        /// no rollout under way, or nothing to go back to.
+        /// Pauses, resumes, promotes or rolls back a service's rollout. Fails with FAILED_PRECONDITION if no rollout is in
+        /// progress or there is nothing to roll back to.
         async fn control_rollout(
             &self,
             request: tonic::Request<super::ControlRolloutRequest>,
@@ -7560,7 +7609,7 @@ pub mod service_service_server {
             tonic::Response<super::ControlRolloutResponse>,
             tonic::Status,
         >;
-        /// The specs that can be gone back to, newest first, and the present one before them.
+        /// Lists the current spec, followed by the specs available for rollback, latest first.
         async fn list_service_generations(
             &self,
             request: tonic::Request<super::ListServiceGenerationsRequest>,
@@ -7568,13 +7617,14 @@ pub mod service_service_server {
             tonic::Response<super::ListServiceGenerationsResponse>,
             tonic::Status,
         >;
-        /// Runs a job now, whatever its schedule and concurrency policy say; a job without a schedule is run anew.
-        /// FAILED_PRECONDITION when that one still runs, or the service is no job.
+        /// Runs a job now, regardless of its schedule and concurrency policy. A job without a schedule is rerun. Fails with
+        /// FAILED_PRECONDITION if such a job is still running, or if the service is not a job.
         async fn run_job(
             &self,
             request: tonic::Request<super::RunJobRequest>,
         ) -> std::result::Result<tonic::Response<super::RunJobResponse>, tonic::Status>;
-        /// Suspends or resumes the schedule of a job. Runs under way go on; times that pass meanwhile are not made up for.
+        /// Suspends or resumes a job's schedule. Runs in progress continue, and runs that fall due during the suspension are
+        /// skipped.
         async fn control_schedule(
             &self,
             request: tonic::Request<super::ControlScheduleRequest>,
@@ -7588,7 +7638,7 @@ pub mod service_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Services as they change; the protocol is in api.proto.
+        /// Streams changes to services; see api.proto for the protocol.
         async fn watch_services(
             &self,
             request: tonic::Request<super::WatchServicesRequest>,
@@ -7597,7 +7647,7 @@ pub mod service_service_server {
             tonic::Status,
         >;
     }
-    /// Services: what the user wants to run.
+    /// Manages services, the workloads that users want to run.
     #[derive(Debug)]
     pub struct ServiceServiceServer<T> {
         inner: Arc<T>,
@@ -7802,159 +7852,160 @@ pub mod service_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Where requests may go, told to a node's balancer by the leader on the Session.
+/// Endpoints for a node's load balancer, sent by the leader on the Session stream.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndpointsUpdate {
-    /// The leader's term; the agent ignores messages with a lower one than it has obeyed.
+    /// The leader's term. The agent ignores messages whose term is lower than the highest it has accepted.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Counts these messages in a session.
+    /// Sequence number of this message within the session.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
-    /// The generation this changes; absent = everything: what is not in it is gone. On any other the agent asks for a Resync.
+    /// The generation that this update applies to. If the agent has a different one, it requests a Resync. If unset, this
+    /// is a full update, and anything not included is removed.
     #[prost(uint64, optional, tag = "3")]
     pub from_generation: ::core::option::Option<u64>,
-    /// New and changed services, each whole.
+    /// New and changed services, each in full.
     #[prost(message, repeated, tag = "4")]
     pub services: ::prost::alloc::vec::Vec<ServiceEndpoints>,
-    /// Ids of services that are gone.
+    /// IDs of removed services.
     #[prost(string, repeated, tag = "5")]
     pub removals: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of the node that is told, the user's over the agent's; absent = as told before.
+    /// Labels of the receiving node, with user labels overriding agent labels. Unset if unchanged.
     #[prost(message, optional, tag = "6")]
     pub labels: ::core::option::Option<NodeLabels>,
-    /// As in AssignmentSet: the update goes on in the next one, and counts when its last part has come.
+    /// As in AssignmentSet: the update continues in the next message and takes effect when the last part arrives.
     #[prost(bool, tag = "7")]
     pub more: bool,
 }
-/// One service for the balancers.
+/// The load balancer configuration for one service.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceEndpoints {
-    /// Id of the service.
+    /// ID of the service.
     #[prost(string, tag = "1")]
     pub service_id: ::prost::alloc::string::String,
-    /// Name of the service, by which containers reach it.
+    /// Name of the service, which containers use to reach it.
     #[prost(string, tag = "2")]
     pub service_name: ::prost::alloc::string::String,
-    /// How requests are shared out; absent = the defaults.
+    /// How requests are distributed. If unset, the defaults apply.
     #[prost(message, optional, tag = "3")]
     pub policy: ::core::option::Option<BalancePolicy>,
-    /// All ports that the balancer serves.
+    /// All ports that the load balancer serves.
     #[prost(message, repeated, tag = "4")]
     pub ports: ::prost::alloc::vec::Vec<BalancedPort>,
-    /// Of its Compose project, within which it has a shorter name; empty = it is of none.
+    /// The stack (Compose project) within which the service has a shorter name. Empty if it is not part of a stack.
     #[prost(string, tag = "5")]
     pub stack: ::prost::alloc::string::String,
-    /// IPv4 address by which containers reach it on its container ports; empty = it has none (yet).
+    /// Virtual IPv4 address at which containers reach the service on its container ports. Empty if none is assigned.
     #[prost(string, tag = "6")]
     pub virtual_address: ::prost::alloc::string::String,
-    /// Further names within its stack; services may share one.
+    /// Additional names within the stack. Services can share an alias.
     #[prost(string, repeated, tag = "11")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// With the ids of configs: fetched with FetchConfig, without an instance.
+    /// Routes, including config IDs. The agent fetches those configs with FetchConfig, without an instance ID.
     #[prost(message, repeated, tag = "10")]
     pub routes: ::prost::alloc::vec::Vec<Route>,
 }
-/// One port of a service and who serves it.
+/// A service port and the instances that serve it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BalancedPort {
     /// 1 to 65535.
     #[prost(uint32, tag = "1")]
     pub container_port: u32,
-    /// Unspecified = TCP.
+    /// Default: TCP.
     #[prost(enumeration = "Protocol", tag = "2")]
     pub protocol: i32,
-    /// Every node listens on it; 0 = reachable by name only.
+    /// The port that every node listens on; 0 if the port is reachable only by service name.
     #[prost(uint32, tag = "3")]
     pub published_port: u32,
-    /// Ready instances; empty = requests wait or are refused.
+    /// Ready instances. If empty, requests are queued or rejected.
     #[prost(message, repeated, tag = "4")]
     pub endpoints: ::prost::alloc::vec::Vec<BalancedEndpoint>,
 }
-/// One ready instance.
+/// A ready instance.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BalancedEndpoint {
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Address or host name of its node.
+    /// IP address or hostname of the instance's node.
     #[prost(string, tag = "2")]
     pub host: ::prost::alloc::string::String,
-    /// Port of the node that leads to the container port.
+    /// The host port that maps to the container port.
     #[prost(uint32, tag = "3")]
     pub port: u32,
-    /// Its share is weight / sum of weights; 0 = no new requests.
+    /// The instance's share is its weight divided by the sum of all weights. With 0, it receives no new requests.
     #[prost(uint32, tag = "4")]
     pub weight: u32,
-    /// Only of services that prefer who is near.
+    /// Set only for services that prefer nearby instances.
     #[prost(string, tag = "5")]
     pub node_id: ::prost::alloc::string::String,
     /// The node's value of the zone label.
     #[prost(string, tag = "6")]
     pub zone: ::prost::alloc::string::String,
 }
-/// The balancer goes by this now; sent again whenever it is otherwise.
+/// The state that the load balancer has applied. Sent again whenever it changes.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndpointsApplied {
-    /// Of the last EndpointsUpdate.
+    /// Generation of the last EndpointsUpdate.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// Endpoints no more, whose requests are still under way.
+    /// Instances that are no longer endpoints but still have requests in flight.
     #[prost(string, repeated, tag = "2")]
     pub busy_instance_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainRequest {
-    /// Id, or name (web.3) of the newest instance of that name.
+    /// An instance ID, or a name (web.3) to select the latest instance with that name.
     #[prost(string, tag = "1")]
     pub instance: ::prost::alloc::string::String,
-    /// At most so many of the best nodes; 0 = 5.
+    /// Maximum number of top-ranked nodes to return. Default: 5.
     #[prost(uint32, tag = "2")]
     pub nodes: u32,
-    /// Linearizable when absent: then the leader answers, who knows how busy nodes are.
+    /// Default: linearizable, in which case the leader responds, using its data on node utilization.
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
-/// How the scheduler would decide now, as if the instance were not there yet.
+/// How the scheduler would place the instance now if it were not already placed.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExplainResponse {
-    /// Which one is spoken of.
+    /// ID of the instance being explained.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// For people: `web.3`.
+    /// Human-readable instance name, such as `web.3`.
     #[prost(string, tag = "7")]
     pub instance_name: ::prost::alloc::string::String,
-    /// Where it is; empty while it is Pending.
+    /// The instance's current node. Empty while it is Pending.
     #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
-    /// Why it is pending or was replaced.
+    /// Why the instance is pending or was replaced.
     #[prost(string, tag = "9")]
     pub explanation: ::prost::alloc::string::String,
-    /// What made the decision.
+    /// The placement strategy used.
     #[prost(enumeration = "Strategy", tag = "2")]
     pub strategy: i32,
-    /// 0 to 100.
+    /// The service's priority, from 0 to 100.
     #[prost(uint32, tag = "3")]
     pub priority: u32,
-    /// All nodes.
+    /// Total number of nodes.
     #[prost(uint32, tag = "4")]
     pub nodes: u32,
-    /// Filters and the nodes each removed, most first.
+    /// Filters and the nodes that each one excluded, sorted by the number of nodes in descending order.
     #[prost(message, repeated, tag = "5")]
     pub filters: ::prost::alloc::vec::Vec<FilterExplanation>,
     /// Nodes that passed all filters, best first.
     #[prost(message, repeated, tag = "6")]
     pub best: ::prost::alloc::vec::Vec<NodeScore>,
 }
-/// One filter.
+/// The result of one filter.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -7962,20 +8013,20 @@ pub struct FilterExplanation {
     /// For example `insufficient memory`.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
-    /// How many nodes it removed; a node counts under the first filter that removes it.
+    /// Number of nodes excluded. Each node counts only toward the first filter that excludes it.
     #[prost(uint32, tag = "2")]
     pub nodes: u32,
-    /// Names of some of them.
+    /// Names of some of the excluded nodes.
     #[prost(string, repeated, tag = "3")]
     pub examples: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// A node and what it is compared by: recent_failures, then score, image_missing, busy_percent, instances, and the
-/// lower id in the end. The terms of the score as they enter the sum, larger is better.
+/// A node's ranking criteria. Nodes are compared by recent_failures, then score, image_missing, busy_percent, instances,
+/// and finally the lower ID. The score terms are already weighted, and higher is better.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeScore {
-    /// Id of the node.
+    /// ID of the node.
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
     /// Name of the node.
@@ -7984,50 +8035,50 @@ pub struct NodeScore {
     /// priority + resources + constraints.
     #[prost(double, tag = "3")]
     pub score: f64,
-    /// The service's priority times its weight: the same on every node.
+    /// The service's priority times its weight. This is the same on every node.
     #[prost(double, tag = "4")]
     pub priority: f64,
-    /// What the strategy says, times its weight.
+    /// The strategy's score times its weight.
     #[prost(double, tag = "5")]
     pub resources: f64,
-    /// Preferences and weighted affinities that the node meets, times their weight.
+    /// The preferences and weighted affinities that the node satisfies, times their weight.
     #[prost(double, tag = "6")]
     pub constraints: f64,
-    /// How often the slot failed there lately; such nodes come last, whatever their score.
+    /// Number of recent failures of the slot on this node. Nodes with failures rank last, regardless of score.
     #[prost(uint32, tag = "7")]
     pub recent_failures: u32,
-    /// As far as is known from the service's own instances.
+    /// Whether the node lacks the image, as inferred from the service's own instances.
     #[prost(bool, tag = "8")]
     pub image_missing: bool,
-    /// Measured, of the scarcer of CPU and memory; in steps of 5.
+    /// Measured utilization of CPU or memory, whichever is higher, in steps of 5.
     #[prost(uint32, tag = "9")]
     pub busy_percent: u32,
-    /// What runs there, of any service.
+    /// Number of instances of all services on the node.
     #[prost(uint32, tag = "10")]
     pub instances: u32,
-    /// What the best node is better in; empty for the best.
+    /// The criterion on which the best node beats this one. Empty for the best node.
     #[prost(string, tag = "11")]
     pub behind: ::prost::alloc::string::String,
 }
-/// One placement of one slot of a service on one node.
+/// A service's slot placed on a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Instance {
-    /// Chosen by the cluster.
+    /// Assigned by the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// For people: `web.3`, or `web.<node name>` for a global service.
+    /// Human-readable name: `web.3`, or `web.<node name>` for a global service.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Id of its service.
+    /// ID of its service.
     #[prost(string, tag = "3")]
     pub service_id: ::prost::alloc::string::String,
     /// Name of its service.
     #[prost(string, tag = "4")]
     pub service_name: ::prost::alloc::string::String,
-    /// Number of the replica, from 1; 0 for a global service.
+    /// Replica number, starting at 1; 0 for a global service.
     #[prost(uint32, tag = "5")]
     pub slot: u32,
-    /// Version of the service's spec that it runs.
+    /// The generation of the service spec that the instance runs.
     #[prost(uint64, tag = "6")]
     pub generation: u64,
     /// Empty while Pending.
@@ -8036,70 +8087,70 @@ pub struct Instance {
     /// Name of its node; empty while Pending.
     #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
-    /// What the masters want.
+    /// The desired state, set by the masters.
     #[prost(enumeration = "Desired", tag = "9")]
     pub desired: i32,
-    /// What the agent saw.
+    /// The state observed by the agent.
     #[prost(message, optional, tag = "10")]
     pub observed: ::core::option::Option<Observed>,
-    /// Where it is reached.
+    /// Addresses at which the instance is reachable.
     #[prost(message, repeated, tag = "11")]
     pub endpoints: ::prost::alloc::vec::Vec<Endpoint>,
-    /// Its node is down, or was when the instance was given up; it may still run there. An instance of a global service is
-    /// wanted all the same: it goes on when its node is back.
+    /// The instance's node is down, or was down when the instance was abandoned, so the instance may still be running
+    /// there. An instance of a global service remains desired and resumes when its node returns.
     #[prost(bool, tag = "12")]
     pub lost: bool,
-    /// Why it is pending or was replaced; empty when there is nothing to say.
+    /// Why the instance is pending or was replaced. May be empty.
     #[prost(string, tag = "13")]
     pub explanation: ::prost::alloc::string::String,
-    /// By the proposing master's clock.
+    /// Creation time, by the proposing master's clock.
     #[prost(message, optional, tag = "14")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Revision that created it.
+    /// The revision at which the object was created.
     #[prost(uint64, tag = "15")]
     pub created_revision: u64,
-    /// Revision that last changed it.
+    /// The revision at which the object was last modified.
     #[prost(uint64, tag = "16")]
     pub modified_revision: u64,
-    /// The image it runs.
+    /// The container image.
     #[prost(string, tag = "17")]
     pub image: ::prost::alloc::string::String,
-    /// Generic resources of the node that are its own.
+    /// Generic resources on the node that are allocated to the instance.
     #[prost(message, repeated, tag = "18")]
     pub devices: ::prost::alloc::vec::Vec<DeviceShare>,
 }
-/// What the agent last reported: (attempt, phase) only grows.
+/// The state last reported by the agent. The pair (attempt, phase) only increases.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Observed {
-    /// The n-th container of the instance, from 1.
+    /// Sequence number of the instance's container, starting at 1.
     #[prost(uint32, tag = "1")]
     pub attempt: u32,
-    /// How far the attempt has come.
+    /// The progress of the attempt.
     #[prost(enumeration = "Phase", tag = "2")]
     pub phase: i32,
-    /// The agent's clock.
+    /// When the state was observed, by the agent's clock.
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Docker's id of the attempt's container; empty when there is none.
+    /// Docker ID of the attempt's container. Empty if there is no container.
     #[prost(string, tag = "4")]
     pub container_id: ::prost::alloc::string::String,
-    /// Of the attempt that ended last.
+    /// Exit code of the last attempt that exited.
     #[prost(int64, optional, tag = "5")]
     pub exit_code: ::core::option::Option<i64>,
-    /// Why: the pull error, the exit, the health failure, the probe.
+    /// Details, such as a pull error, an exit reason, or a health check or probe failure.
     #[prost(string, tag = "6")]
     pub message: ::prost::alloc::string::String,
-    /// How often an attempt that is Ready stopped or went on serving: odd = phase says Ready, and a readiness probe fails
-    /// at the moment. Grows within (attempt, phase).
+    /// Number of times that a Ready attempt has stopped or resumed serving. An odd value means that the phase is Ready but
+    /// a readiness probe is currently failing. Only increases within (attempt, phase).
     #[prost(uint32, tag = "7")]
     pub readiness: u32,
-    /// Restarts as the restart policy counts them; absent = none.
+    /// Restarts as counted by the restart policy. Unset if there were none.
     #[prost(message, optional, tag = "8")]
     pub restarts: ::core::option::Option<Restarts>,
-    /// Ports that its image exposes beside those of its spec, as the engine has bound them.
+    /// The engine's bindings for ports that the image exposes in addition to those in the spec.
     #[prost(message, repeated, tag = "9")]
     pub exposed: ::prost::alloc::vec::Vec<PortBinding>,
-    /// The message is a warning: the instance is well, and something on its node needs a person.
+    /// The message is a warning: the instance is healthy, but something on its node needs attention.
     #[prost(bool, tag = "10")]
     pub warns: bool,
 }
@@ -8108,49 +8159,50 @@ pub struct Observed {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Restarts {
-    /// Since the instance began.
+    /// Restarts since the instance was created.
     #[prost(uint32, tag = "1")]
     pub total: u32,
-    /// In a row, without a long run between them: the step of the back-off.
+    /// Consecutive restarts without a long run in between. Determines the backoff.
     #[prost(uint32, tag = "2")]
     pub streak: u32,
-    /// Within the policy's window, when it has one.
+    /// Restarts within the policy's window, if it has one.
     #[prost(uint32, tag = "3")]
     pub in_window: u32,
-    /// The newest of those, at most 16, by the agent's clock.
+    /// Times of up to 16 of the latest restarts in the window, by the agent's clock.
     #[prost(message, repeated, tag = "4")]
     pub recent: ::prost::alloc::vec::Vec<::prost_types::Timestamp>,
-    /// When the back-off before the present attempt ends, by the agent's clock.
+    /// When the backoff before the current attempt expires, by the agent's clock.
     #[prost(message, optional, tag = "5")]
     pub not_before: ::core::option::Option<::prost_types::Timestamp>,
-    /// Attempts that ended because the machine or the container engine was shut down, or because somebody else stopped the
-    /// container. They are no failures and in none of the counts above.
+    /// Attempts that exited because the machine or the container engine was shut down, or because the container was
+    /// stopped externally. These are not failures and are excluded from the counts above.
     #[prost(uint32, tag = "6")]
     pub interrupted: u32,
 }
-/// A container port and the port of the node that leads to it.
+/// A mapping from a host port to a container port.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortBinding {
     /// Port in the container.
     #[prost(uint32, tag = "1")]
     pub container_port: u32,
-    /// Port of the node.
+    /// Port on the node.
     #[prost(uint32, tag = "2")]
     pub host_port: u32,
-    /// Unspecified = TCP.
+    /// Default: TCP.
     #[prost(enumeration = "Protocol", tag = "3")]
     pub protocol: i32,
-    /// In host mode: everybody comes in, at every address of the node. The others are for balancers.
+    /// Set for host-mode ports, which accept any client on all of the node's addresses. Other ports are for the load
+    /// balancers.
     #[prost(bool, tag = "4")]
     pub public: bool,
 }
-/// Address and port that lead to a container port.
+/// An address and port that map to a container port.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Endpoint {
     /// The node's address.
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// Port of the node.
+    /// Port on the node.
     #[prost(uint32, tag = "2")]
     pub port: u32,
     /// Port in the container.
@@ -8162,10 +8214,10 @@ pub struct Endpoint {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetInstanceRequest {
-    /// Id.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -8173,25 +8225,25 @@ pub struct GetInstanceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetInstanceResponse {
-    /// As it is now.
+    /// The instance's current state.
     #[prost(message, optional, tag = "1")]
     pub instance: ::core::option::Option<Instance>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListInstancesRequest {
-    /// Only of this service (id or name); empty = all.
+    /// If set, includes only instances of this service (ID or name).
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Only on this node (id or name); empty = all.
+    /// If set, includes only instances on this node (ID or name).
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
-    /// At most this many; 0 = 100, more than 1,000 = 1,000.
+    /// Maximum number of results per page. The default is 100, and values above 1,000 are treated as 1,000.
     #[prost(uint32, tag = "3")]
     pub page_size: u32,
-    /// next_page_token of the page before.
+    /// The next_page_token from the previous page.
     #[prost(string, tag = "4")]
     pub page_token: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "5")]
     pub consistency: i32,
 }
@@ -8199,13 +8251,13 @@ pub struct ListInstancesRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstancesResponse {
-    /// In the order of their ids.
+    /// Sorted by ID.
     #[prost(message, repeated, tag = "1")]
     pub instances: ::prost::alloc::vec::Vec<Instance>,
     /// Empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
-    /// The list is as of this revision.
+    /// The revision that the list reflects.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
@@ -8213,13 +8265,13 @@ pub struct ListInstancesResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchInstancesRequest {
-    /// Resume after this revision; 0 = begin with a snapshot.
+    /// Resume after this revision; 0 starts with a snapshot.
     #[prost(uint64, tag = "1")]
     pub after_revision: u64,
-    /// Only of this service (id or name); empty = all.
+    /// If set, includes only instances of this service (ID or name).
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// Only on this node (id or name); empty = all.
+    /// If set, includes only instances on this node (ID or name).
     #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
 }
@@ -8234,16 +8286,16 @@ pub mod watch_instances_response {
     /// See Synced in api.proto for the order.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// One instance that exists when the watch begins.
+        /// An instance that exists when the watch starts.
         #[prost(message, tag = "1")]
         Snapshot(super::Instance),
-        /// All that exist have been sent.
+        /// All existing instances have been sent.
         #[prost(message, tag = "2")]
         Synced(super::Synced),
-        /// What one revision changed.
+        /// The changes made by one revision.
         #[prost(message, tag = "3")]
         Changes(super::InstanceChanges),
-        /// Nothing that concerns the watch happened up to here.
+        /// No relevant changes occurred up to this revision.
         #[prost(message, tag = "4")]
         Bookmark(super::Bookmark),
     }
@@ -8253,79 +8305,79 @@ pub mod watch_instances_response {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstanceChanges {
-    /// Resume after this one.
+    /// Pass this revision as after_revision to resume the watch.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Each instance at most once.
+    /// At most one entry per instance.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<InstanceChange>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InstanceChange {
-    /// Created or changed, or gone.
+    /// Whether the object was upserted or deleted.
     #[prost(enumeration = "ChangeType", tag = "1")]
     pub r#type: i32,
-    /// As it is now; of one that is gone, as it was last.
+    /// The instance's current state, or its last state if it was deleted.
     #[prost(message, optional, tag = "2")]
     pub instance: ::core::option::Option<Instance>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamLogsRequest {
-    /// Go on with what is written from now on.
+    /// Keep streaming new lines.
     #[prost(bool, tag = "3")]
     pub follow: bool,
-    /// Only the last lines of each instance; absent = all.
+    /// Number of lines to return from the end of each instance's log. Default: all.
     #[prost(uint32, optional, tag = "4")]
     pub tail: ::core::option::Option<u32>,
-    /// Only lines since then.
+    /// Return only lines since this time.
     #[prost(message, optional, tag = "5")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
-    /// The output of the attempt before the present one, which shows why a container was restarted. Not together with follow.
+    /// Return the logs of the previous attempt, which show why a container was restarted. Cannot be combined with follow.
     #[prost(bool, tag = "6")]
     pub previous: bool,
-    /// Whose output. Required.
+    /// The source of the logs. Required.
     #[prost(oneof = "stream_logs_request::Source", tags = "1, 2")]
     pub source: ::core::option::Option<stream_logs_request::Source>,
 }
 /// Nested message and enum types in `StreamLogsRequest`.
 pub mod stream_logs_request {
-    /// Whose output. Required.
+    /// The source of the logs. Required.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Source {
-        /// Id of an instance.
+        /// ID of an instance.
         #[prost(string, tag = "1")]
         Instance(::prost::alloc::string::String),
-        /// Id or name of a service: the instances that run, and for a replica that does not run the last one that has. With
-        /// `previous` the earlier containers of these, and the instances that were replaced.
+        /// ID or name of a service. Selects its running instances and, for each replica that is not running, the last
+        /// instance that ran. With `previous`, selects their earlier containers and the instances that were replaced.
         #[prost(string, tag = "2")]
         Service(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamLogsResponse {
-    /// Which instance wrote it.
+    /// ID of the instance that wrote the line.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// For people: `web.3`.
+    /// Human-readable instance name, such as `web.3`.
     #[prost(string, tag = "2")]
     pub instance_name: ::prost::alloc::string::String,
-    /// Name of the node where it runs.
+    /// Name of the node that runs the instance.
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
     /// Standard output or standard error.
     #[prost(enumeration = "LogStream", tag = "4")]
     pub stream: i32,
-    /// When it was written, by the node's clock.
+    /// When the line was written, by the node's clock.
     #[prost(message, optional, tag = "5")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// One line without its end, or a part of a very long one.
+    /// One line without its line terminator, or part of a very long line.
     #[prost(bytes = "bytes", tag = "6")]
     pub line: ::prost::bytes::Bytes,
-    /// Set on a last message without line, when this instance's output cannot be had (its node is away, ...);
-    /// the other instances go on.
+    /// Set in a final message without a line if this instance's logs cannot be read, for example because its node is
+    /// unreachable. Logs from other instances continue.
     #[prost(string, tag = "7")]
     pub error: ::prost::alloc::string::String,
-    /// Which container of the instance wrote it, from 1; 0 = not known.
+    /// The attempt (container) that wrote the line, starting at 1; 0 if unknown.
     #[prost(uint32, tag = "8")]
     pub attempt: u32,
 }
@@ -8338,17 +8390,17 @@ pub struct ExecRequest {
 pub mod exec_request {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// First message of the stream, and only then.
+        /// Must be the first message of the stream, and must not be sent again.
         #[prost(message, tag = "1")]
         Start(super::ExecStart),
-        /// Whoever sends no more than 128 KiB ahead of stdin_taken can always cancel; what goes beyond is held up by the
-        /// transport, and a cancel behind it too.
+        /// Data for standard input. A client that stays within 128 KiB of stdin_taken can always cancel. Beyond that,
+        /// transport flow control blocks the data and any cancellation queued behind it.
         #[prost(bytes, tag = "2")]
         Stdin(::prost::bytes::Bytes),
-        /// Nothing more will come; the command reads the end of its stdin.
+        /// Closes the command's standard input.
         #[prost(message, tag = "3")]
         StdinEnd(super::StdinEnd),
-        /// The caller's terminal has another size now.
+        /// The caller's terminal was resized.
         #[prost(message, tag = "4")]
         Resize(super::TerminalSize),
     }
@@ -8360,56 +8412,56 @@ pub struct StdinEnd {}
 /// What to run, and where.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecStart {
-    /// Id of an instance; its name (`web.3`); or id or name of a service: then its running instance with the lowest slot.
+    /// An instance ID or name (`web.3`), or a service ID or name to select its running instance with the lowest slot.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
-    /// Program and arguments, not interpreted by a shell. Required without connect_to.
+    /// The command and its arguments, not interpreted by a shell. Required unless connect_to is set.
     #[prost(string, repeated, tag = "2")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// With a terminal: stdout and stderr come as one, as stdout.
+    /// Allocates a pseudo-terminal, which merges stderr into stdout.
     #[prost(bool, tag = "3")]
     pub tty: bool,
-    /// Keeps stdin open; without it the command has none.
+    /// Keeps stdin open. Otherwise, the command has no stdin.
     #[prost(bool, tag = "4")]
     pub stdin: bool,
-    /// `user`, `user:group`, or numbers; empty = that of the container.
+    /// `user` or `user:group`, as names or numeric IDs. Default: the container's user.
     #[prost(string, tag = "5")]
     pub user: ::prost::alloc::string::String,
-    /// Empty = that of the container.
+    /// Default: the container's working directory.
     #[prost(string, tag = "6")]
     pub working_dir: ::prost::alloc::string::String,
-    /// Beside the container's own.
+    /// Variables to add to the container's environment.
     #[prost(map = "string, string", tag = "7")]
     pub environment: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Of the caller's terminal; only with tty.
+    /// Size of the caller's terminal. Applies only with tty.
     #[prost(message, optional, tag = "8")]
     pub size: ::core::option::Option<TerminalSize>,
-    /// Connects stdin and stdout instead of running a command; the exit code is 0. An agent of an earlier version refuses
-    /// it (EXEC_REFUSED).
+    /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
+    /// with EXEC_REFUSED.
     #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12")]
     pub connect_to: ::core::option::Option<exec_start::ConnectTo>,
 }
 /// Nested message and enum types in `ExecStart`.
 pub mod exec_start {
-    /// Connects stdin and stdout instead of running a command; the exit code is 0. An agent of an earlier version refuses
-    /// it (EXEC_REFUSED).
+    /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
+    /// with EXEC_REFUSED.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum ConnectTo {
-        /// A TCP port at the container's own address, published or not.
+        /// A TCP port on the container's own address. The port does not need to be published.
         #[prost(uint32, tag = "9")]
         Port(u32),
-        /// A file or folder of the container, which comes on stdout as a tar archive.
+        /// A file or directory in the container, which is written to stdout as a tar archive.
         #[prost(string, tag = "10")]
         ReadPath(::prost::alloc::string::String),
-        /// A file or folder of the container. The tar archive on stdin is extracted into the folder, or else into the one that
-        /// contains the path; see ExecStarted.path.
+        /// A file or directory in the container. The tar archive on stdin is extracted into the path if it is a directory,
+        /// and otherwise into its parent directory; see ExecStarted.path.
         #[prost(string, tag = "11")]
         WritePath(::prost::alloc::string::String),
-        /// The container's main process, which goes on when the call ends. stdout begins with what it writes next. The exit
-        /// code is that of the process if it ended, otherwise 0.
+        /// The container's main process, which keeps running after the call finishes. stdout carries only new output. The
+        /// exit code is the process's exit code if it exited, and 0 otherwise.
         #[prost(message, tag = "12")]
         MainProcess(super::MainProcess),
     }
@@ -8419,10 +8471,10 @@ pub mod exec_start {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MainProcess {
-    /// It has a terminal, so stdout and stderr come as one.
+    /// Whether the process has a terminal, which merges stderr into stdout.
     #[prost(bool, tag = "1")]
     pub tty: bool,
-    /// It reads its stdin.
+    /// Whether the process accepts input on stdin.
     #[prost(bool, tag = "2")]
     pub stdin: bool,
 }
@@ -8449,71 +8501,72 @@ pub mod exec_response {
         /// First message of the stream.
         #[prost(message, tag = "1")]
         Started(super::ExecStarted),
-        /// The next bytes of standard output; with a terminal of standard error, too.
+        /// The next chunk of standard output. With a terminal, this includes standard error.
         #[prost(bytes, tag = "2")]
         Stdout(::prost::bytes::Bytes),
-        /// The next bytes of standard error.
+        /// The next chunk of standard error.
         #[prost(bytes, tag = "3")]
         Stderr(::prost::bytes::Bytes),
         /// Last message of the stream.
         #[prost(message, tag = "4")]
         Exit(super::ExecExit),
-        /// So many bytes of stdin have been passed on to the command since the last word of this kind.
+        /// Number of stdin bytes delivered to the command since the previous stdin_taken message.
         #[prost(uint64, tag = "5")]
         StdinTaken(u64),
     }
 }
-/// The command runs.
+/// The command has started.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecStarted {
-    /// Id of the instance where the command runs.
+    /// ID of the instance where the command runs.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// For people: `web.3`.
+    /// Human-readable instance name, such as `web.3`.
     #[prost(string, tag = "2")]
     pub instance_name: ::prost::alloc::string::String,
     /// Name of its node.
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
-    /// Only with write_path.
+    /// Set only with write_path.
     #[prost(message, optional, tag = "4")]
     pub path: ::core::option::Option<ContainerPath>,
-    /// Only with main_process.
+    /// Set only with main_process.
     #[prost(message, optional, tag = "5")]
     pub main_process: ::core::option::Option<MainProcess>,
 }
-/// What a path of a container leads to.
+/// What a path in a container refers to.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainerPath {
-    /// False if nothing has this name yet.
+    /// Whether the path exists.
     #[prost(bool, tag = "1")]
     pub exists: bool,
-    /// Also for a link to a folder.
+    /// Whether the path is a directory or a symbolic link to one.
     #[prost(bool, tag = "2")]
     pub is_folder: bool,
-    /// Of the file to put into the archive, unless this is a folder. A link has the name that it leads to.
+    /// The file name to use in the archive, unless the path is a directory. For a symbolic link, this is the target's
+    /// name.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
 }
-/// The command has ended, and everything it wrote has been sent.
+/// The command has exited, and all of its output has been sent.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecExit {
-    /// Exit code of the command, as the container engine reports it; 128 + N when signal N ended it.
+    /// The command's exit code as reported by the container engine; 128 + N if it was terminated by signal N.
     #[prost(int32, tag = "1")]
     pub code: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListInstanceEventsRequest {
-    /// Id.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -8521,48 +8574,48 @@ pub struct ListInstanceEventsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstanceEventsResponse {
-    /// The oldest first, at most 16.
+    /// At most 16 events, oldest first.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<InstanceEvent>,
 }
-/// One step of an instance.
+/// A state transition of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstanceEvent {
-    /// The masters' clock.
+    /// When the transition occurred, by the masters' clock.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Revision that it happened with.
+    /// The revision at which the transition occurred.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The n-th container of the instance.
+    /// Sequence number of the instance's container.
     #[prost(uint32, tag = "3")]
     pub attempt: u32,
-    /// How far the attempt had come.
+    /// The phase that the attempt had reached.
     #[prost(enumeration = "Phase", tag = "4")]
     pub phase: i32,
-    /// What was wanted then.
+    /// The desired state at the time.
     #[prost(enumeration = "Desired", tag = "5")]
     pub desired: i32,
-    /// Ready and serving.
+    /// Whether the instance was Ready and serving.
     #[prost(bool, tag = "6")]
     pub ready: bool,
-    /// Why; empty when there is nothing to say.
+    /// The cause of the transition. May be empty.
     #[prost(string, tag = "7")]
     pub cause: ::prost::alloc::string::String,
     /// `user`, `masters` or `node <name>`.
     #[prost(string, tag = "8")]
     pub actor: ::prost::alloc::string::String,
 }
-/// What the masters want of an instance. Only grows.
+/// The desired state of an instance. The value only increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Desired {
     Unspecified = 0,
-    /// The container shall run.
+    /// The container should be running.
     Run = 1,
-    /// Ended; record and container kept for logs.
+    /// The container should be stopped. The record and the container are kept for their logs.
     Stop = 2,
-    /// Ended and forgotten.
+    /// The container should be stopped and removed, along with the record.
     Remove = 3,
 }
 impl Desired {
@@ -8589,34 +8642,34 @@ impl Desired {
         }
     }
 }
-/// How far one attempt has come. Within an attempt the number only grows.
+/// The progress of an attempt. Within an attempt, the value only increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Phase {
     Unspecified = 0,
     /// No node has been chosen.
     Pending = 1,
-    /// A node has been chosen; not begun, or waiting for the restart back-off.
+    /// A node has been chosen. The attempt has not started yet or is waiting for the restart backoff.
     Assigned = 2,
-    /// The node downloads the image.
+    /// The node is pulling the image.
     Pulling = 3,
     /// The container is being created.
     Creating = 4,
     /// The container is being started.
     Starting = 5,
-    /// The process runs; its health check and its startup and readiness probes have not passed yet.
+    /// The process is running, but its health check and its startup and readiness probes have not passed yet.
     Running = 6,
-    /// Healthy, or without a health check. Whether it serves right now: Observed.readiness.
+    /// The container is healthy or has no health check. Observed.readiness shows whether it is currently serving.
     Ready = 7,
-    /// Leaving the balancers; still serving.
+    /// The instance is being removed from the load balancers but is still serving.
     Draining = 8,
-    /// The process was asked to stop.
+    /// The process has been signaled to stop.
     Stopping = 9,
-    /// Ended as wished.
+    /// The process stopped as requested.
     Stopped = 10,
-    /// Ended, and the restart policy allows no further attempt.
+    /// The process exited, and the restart policy does not allow another attempt.
     Failed = 11,
-    /// Could never start on this node.
+    /// The instance cannot start on this node.
     Rejected = 12,
 }
 impl Phase {
@@ -8661,7 +8714,7 @@ impl Phase {
         }
     }
 }
-/// Where a line was written.
+/// The stream that the line was written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LogStream {
@@ -8704,7 +8757,7 @@ pub mod instance_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Instances: placements of the slots of services. They are made by the cluster, never by users.
+    /// Provides access to instances. An instance is a service's slot placed on a node. Only the cluster creates instances.
     #[derive(Debug, Clone)]
     pub struct InstanceServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8774,7 +8827,7 @@ pub mod instance_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// One instance by id. NOT_FOUND when there is none.
+        /// Returns an instance by ID. Fails with NOT_FOUND if it does not exist.
         pub async fn get_instance(
             &mut self,
             request: impl tonic::IntoRequest<super::GetInstanceRequest>,
@@ -8784,7 +8837,7 @@ pub mod instance_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/GetInstance", request.into_request()).await
         }
-        /// Instances in order of id.
+        /// Lists instances, sorted by ID.
         pub async fn list_instances(
             &mut self,
             request: impl tonic::IntoRequest<super::ListInstancesRequest>,
@@ -8794,7 +8847,7 @@ pub mod instance_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/ListInstances", request.into_request()).await
         }
-        /// Instances as they change; the protocol is in api.proto.
+        /// Streams changes to instances; see api.proto for the protocol.
         pub async fn watch_instances(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchInstancesRequest>,
@@ -8819,8 +8872,8 @@ pub mod instance_service_client {
                 .insert(GrpcMethod::new("skein.v1.InstanceService", "WatchInstances"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// What happened to one instance, the oldest first: at most 16 steps, kept with the instance, so that they outlive
-        /// leaders. What is older, and what happened to instances that are gone, is with EventService.
+        /// Lists up to 16 recent transitions of an instance, oldest first. They are stored with the instance, so they survive
+        /// leader changes. For older events and deleted instances, use EventService.
         pub async fn list_instance_events(
             &mut self,
             request: impl tonic::IntoRequest<super::ListInstanceEventsRequest>,
@@ -8830,7 +8883,8 @@ pub mod instance_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/ListInstanceEvents", request.into_request()).await
         }
-        /// How the scheduler sees the nodes for an instance: filters with the nodes each removed, scores term by term.
+        /// Explains how the scheduler evaluates nodes for an instance: the nodes that each filter excluded, and a breakdown of
+        /// the scores.
         pub async fn explain(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainRequest>,
@@ -8840,8 +8894,8 @@ pub mod instance_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/Explain", request.into_request()).await
         }
-        /// Output of one instance or of all instances of a service, from the nodes they run on.
-        /// Lines of one instance keep their order; between instances there is none.
+        /// Streams the logs of one instance or all instances of a service from their nodes. Lines are ordered within an
+        /// instance, but not across instances.
         pub async fn stream_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::StreamLogsRequest>,
@@ -8866,13 +8920,18 @@ pub mod instance_service_client {
                 .insert(GrpcMethod::new("skein.v1.InstanceService", "StreamLogs"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Runs a command in a running container, or connects to one of its ports or to its files. The first request is
-        /// `start`, then come stdin and resize as the caller wishes; the end of the requests is the end of stdin. The first
-        /// answer is `started`, then comes output, then `exit`, which ends the stream. NOT_FOUND: no such instance;
-        /// FAILED_PRECONDITION (NOT_RUNNING, EXEC_REFUSED): it does not run, or its engine refuses; UNAVAILABLE (NODE_UNREACHABLE, EXEC_LOST): its node cannot be reached, or no
-        /// longer. A call that is given up ends what it started: it loses its stdin, is sent SIGHUP and two seconds later
-        /// SIGKILL, together with its process group. An agent that may not signal the node's processes only takes its stdin
-        /// away; what ignores that runs on until its container ends.
+        /// Runs a command in a running container, or connects to one of its ports or files.
+        ///
+        /// The client sends `start`, followed by any number of stdin and resize messages. Closing the request stream closes
+        /// stdin. The server sends `started`, then output, and finally `exit`, which closes the stream.
+        ///
+        /// Fails with NOT_FOUND if the instance does not exist, FAILED_PRECONDITION (NOT_RUNNING, EXEC_REFUSED) if it is not
+        /// running or its engine rejects the request, and UNAVAILABLE (NODE_UNREACHABLE, EXEC_LOST) if its node is or becomes
+        /// unreachable.
+        ///
+        /// Canceling the call terminates the command: its stdin is closed, and its process group receives SIGHUP, followed by
+        /// SIGKILL two seconds later. If the agent lacks permission to signal processes on the node, it only closes stdin, and
+        /// a command that ignores this keeps running until its container exits.
         pub async fn exec(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ExecRequest>,
@@ -8912,7 +8971,7 @@ pub mod instance_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with InstanceServiceServer.
     #[async_trait]
     pub trait InstanceService: std::marker::Send + std::marker::Sync + 'static {
-        /// One instance by id. NOT_FOUND when there is none.
+        /// Returns an instance by ID. Fails with NOT_FOUND if it does not exist.
         async fn get_instance(
             &self,
             request: tonic::Request<super::GetInstanceRequest>,
@@ -8920,7 +8979,7 @@ pub mod instance_service_server {
             tonic::Response<super::GetInstanceResponse>,
             tonic::Status,
         >;
-        /// Instances in order of id.
+        /// Lists instances, sorted by ID.
         async fn list_instances(
             &self,
             request: tonic::Request<super::ListInstancesRequest>,
@@ -8934,7 +8993,7 @@ pub mod instance_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Instances as they change; the protocol is in api.proto.
+        /// Streams changes to instances; see api.proto for the protocol.
         async fn watch_instances(
             &self,
             request: tonic::Request<super::WatchInstancesRequest>,
@@ -8942,8 +9001,8 @@ pub mod instance_service_server {
             tonic::Response<Self::WatchInstancesStream>,
             tonic::Status,
         >;
-        /// What happened to one instance, the oldest first: at most 16 steps, kept with the instance, so that they outlive
-        /// leaders. What is older, and what happened to instances that are gone, is with EventService.
+        /// Lists up to 16 recent transitions of an instance, oldest first. They are stored with the instance, so they survive
+        /// leader changes. For older events and deleted instances, use EventService.
         async fn list_instance_events(
             &self,
             request: tonic::Request<super::ListInstanceEventsRequest>,
@@ -8951,7 +9010,8 @@ pub mod instance_service_server {
             tonic::Response<super::ListInstanceEventsResponse>,
             tonic::Status,
         >;
-        /// How the scheduler sees the nodes for an instance: filters with the nodes each removed, scores term by term.
+        /// Explains how the scheduler evaluates nodes for an instance: the nodes that each filter excluded, and a breakdown of
+        /// the scores.
         async fn explain(
             &self,
             request: tonic::Request<super::ExplainRequest>,
@@ -8962,8 +9022,8 @@ pub mod instance_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Output of one instance or of all instances of a service, from the nodes they run on.
-        /// Lines of one instance keep their order; between instances there is none.
+        /// Streams the logs of one instance or all instances of a service from their nodes. Lines are ordered within an
+        /// instance, but not across instances.
         async fn stream_logs(
             &self,
             request: tonic::Request<super::StreamLogsRequest>,
@@ -8974,19 +9034,24 @@ pub mod instance_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Runs a command in a running container, or connects to one of its ports or to its files. The first request is
-        /// `start`, then come stdin and resize as the caller wishes; the end of the requests is the end of stdin. The first
-        /// answer is `started`, then comes output, then `exit`, which ends the stream. NOT_FOUND: no such instance;
-        /// FAILED_PRECONDITION (NOT_RUNNING, EXEC_REFUSED): it does not run, or its engine refuses; UNAVAILABLE (NODE_UNREACHABLE, EXEC_LOST): its node cannot be reached, or no
-        /// longer. A call that is given up ends what it started: it loses its stdin, is sent SIGHUP and two seconds later
-        /// SIGKILL, together with its process group. An agent that may not signal the node's processes only takes its stdin
-        /// away; what ignores that runs on until its container ends.
+        /// Runs a command in a running container, or connects to one of its ports or files.
+        ///
+        /// The client sends `start`, followed by any number of stdin and resize messages. Closing the request stream closes
+        /// stdin. The server sends `started`, then output, and finally `exit`, which closes the stream.
+        ///
+        /// Fails with NOT_FOUND if the instance does not exist, FAILED_PRECONDITION (NOT_RUNNING, EXEC_REFUSED) if it is not
+        /// running or its engine rejects the request, and UNAVAILABLE (NODE_UNREACHABLE, EXEC_LOST) if its node is or becomes
+        /// unreachable.
+        ///
+        /// Canceling the call terminates the command: its stdin is closed, and its process group receives SIGHUP, followed by
+        /// SIGKILL two seconds later. If the agent lacks permission to signal processes on the node, it only closes stdin, and
+        /// a command that ignores this keeps running until its container exits.
         async fn exec(
             &self,
             request: tonic::Request<tonic::Streaming<super::ExecRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ExecStream>, tonic::Status>;
     }
-    /// Instances: placements of the slots of services. They are made by the cluster, never by users.
+    /// Provides access to instances. An instance is a service's slot placed on a node. Only the cluster creates instances.
     #[derive(Debug)]
     pub struct InstanceServiceServer<T> {
         inner: Arc<T>,
@@ -9264,13 +9329,13 @@ pub mod instance_service_server {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetBalanceRequest {
-    /// Id or name; empty = all services with ports.
+    /// ID or name of a service. If empty, returns all services with ports.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Of the time before now; absent = 30 s, at most 60 s.
+    /// The measurement window, ending now; at most 60 s. Default: 30 s.
     #[prost(message, optional, tag = "2")]
     pub window: ::core::option::Option<::prost_types::Duration>,
-    /// Each balancing node for itself, instead of their sum.
+    /// Report each node's load balancer separately instead of the total.
     #[prost(bool, tag = "3")]
     pub by_node: bool,
 }
@@ -9278,14 +9343,14 @@ pub struct GetBalanceRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetBalanceResponse {
-    /// In order of service, port and node.
+    /// Sorted by service, port and node.
     #[prost(message, repeated, tag = "1")]
     pub ports: ::prost::alloc::vec::Vec<PortBalance>,
 }
-/// One port of one service, over all nodes or on one.
+/// Statistics for one service port, across all nodes or on one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PortBalance {
-    /// Id of the service.
+    /// ID of the service.
     #[prost(string, tag = "1")]
     pub service_id: ::prost::alloc::string::String,
     /// Name of the service.
@@ -9294,241 +9359,242 @@ pub struct PortBalance {
     /// Port in the container.
     #[prost(uint32, tag = "3")]
     pub container_port: u32,
-    /// 0 = not published.
+    /// 0 if the port is not published.
     #[prost(uint32, tag = "4")]
     pub published_port: u32,
-    /// The balancing node; empty = the sum over nodes.
+    /// The node whose load balancer reported the data. Empty for the total across nodes.
     #[prost(string, tag = "5")]
     pub node_name: ::prost::alloc::string::String,
-    /// Nodes whose reports are in it; 0 = nothing is known.
+    /// Number of nodes whose reports are included; 0 means that there is no data.
     #[prost(uint32, tag = "6")]
     pub nodes: u32,
-    /// TCP or HTTP; for UDP it has no meaning.
+    /// TCP or HTTP. Not meaningful for UDP.
     #[prost(enumeration = "BalanceMode", tag = "7")]
     pub mode: i32,
-    /// Of the service's policy, with the default filled in.
+    /// The algorithm from the service's policy, with the default applied.
     #[prost(enumeration = "BalanceAlgorithm", tag = "8")]
     pub algorithm: i32,
-    /// What the counts are of.
+    /// The period that the counts cover.
     #[prost(message, optional, tag = "9")]
     pub window: ::core::option::Option<::prost_types::Duration>,
-    /// What belongs to no instance.
+    /// Client-side statistics that are not attributed to an instance.
     #[prost(message, optional, tag = "10")]
     pub front: ::core::option::Option<FrontLoad>,
-    /// Requests of clients a second; those that were refused or are waiting count.
+    /// Client requests per second, including rejected and queued requests.
     #[prost(double, tag = "11")]
     pub rate: f64,
-    /// Also instances that get no requests, with the reason.
+    /// Includes instances that receive no requests, along with the reason.
     #[prost(message, repeated, tag = "12")]
     pub endpoints: ::prost::alloc::vec::Vec<EndpointBalance>,
-    /// With UDP a request is a source that talks.
+    /// For UDP, each active source counts as a request.
     #[prost(enumeration = "Protocol", tag = "13")]
     pub protocol: i32,
 }
-/// One instance behind a port.
+/// Statistics for one instance behind a port.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndpointBalance {
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// web.3
+    /// Human-readable instance name, such as `web.3`.
     #[prost(string, tag = "2")]
     pub instance_name: ::prost::alloc::string::String,
-    /// Where it is.
+    /// Name of the instance's node.
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
-    /// host:port; empty = it is no endpoint.
+    /// The endpoint address (host:port). Empty if the instance is not an endpoint.
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
-    /// 0 = it gets no new requests.
+    /// With 0, the instance receives no new requests.
     #[prost(uint32, tag = "5")]
     pub weight: u32,
-    /// weight / sum of weights.
+    /// The intended share: the weight divided by the sum of all weights.
     #[prost(double, tag = "6")]
     pub share: f64,
-    /// Of the tries in the window, the part that it got.
+    /// The share of attempts in the window that went to this instance.
     #[prost(double, tag = "7")]
     pub measured_share: f64,
-    /// Requests under way now; in mode tcp connections.
+    /// Current in-flight requests (connections in tcp mode).
     #[prost(uint32, tag = "8")]
     pub in_flight: u32,
-    /// What happened within the window.
+    /// Counts within the window.
     #[prost(message, optional, tag = "9")]
     pub counts: ::core::option::Option<LoadCounts>,
-    /// Tries a second.
+    /// Attempts per second.
     #[prost(double, tag = "10")]
     pub rate: f64,
-    /// Absent = nothing was answered.
+    /// Median latency. Unset if there were no responses.
     #[prost(message, optional, tag = "11")]
     pub p50: ::core::option::Option<::prost_types::Duration>,
-    /// As p50, of 95 of 100 answers.
+    /// 95th percentile latency, measured as for p50.
     #[prost(message, optional, tag = "12")]
     pub p95: ::core::option::Option<::prost_types::Duration>,
-    /// As p50, of 99 of 100 answers.
+    /// 99th percentile latency, measured as for p50.
     #[prost(message, optional, tag = "13")]
     pub p99: ::core::option::Option<::prost_types::Duration>,
-    /// Why it gets no requests, or none from some nodes; empty = it is well.
+    /// Why the instance receives no requests from some or all nodes. Empty if it is healthy.
     #[prost(string, repeated, tag = "14")]
     pub out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What the balancer of one node did since its last report. What a report does not name had nothing: zero, not unknown.
+/// Activity of one node's load balancer since its last report. Anything omitted from a report is zero, not unknown.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoadReport {
-    /// When it was made, by the node's clock.
+    /// When the report was created, by the node's clock.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Time since the last report; the counts are of this time.
+    /// Time since the last report, which is the period that the counts cover.
     #[prost(message, optional, tag = "2")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// Ports that something happened on.
+    /// Ports that had activity.
     #[prost(message, repeated, tag = "3")]
     pub ports: ::prost::alloc::vec::Vec<PortLoad>,
 }
-/// One port of one service on one node.
+/// Activity of one service port on one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PortLoad {
-    /// Id of the service.
+    /// ID of the service.
     #[prost(string, tag = "1")]
     pub service_id: ::prost::alloc::string::String,
     /// Port in the container.
     #[prost(uint32, tag = "2")]
     pub container_port: u32,
-    /// 0 = not published.
+    /// 0 if the port is not published.
     #[prost(uint32, tag = "3")]
     pub published_port: u32,
-    /// What belongs to no instance.
+    /// Client-side statistics that are not attributed to an instance.
     #[prost(message, optional, tag = "4")]
     pub front: ::core::option::Option<FrontLoad>,
-    /// Instances that something happened with.
+    /// Instances that had activity.
     #[prost(message, repeated, tag = "5")]
     pub instances: ::prost::alloc::vec::Vec<InstanceLoad>,
-    /// Absent = TCP.
+    /// Default: TCP.
     #[prost(enumeration = "Protocol", tag = "6")]
     pub protocol: i32,
 }
-/// What belongs to no instance.
+/// Client-side statistics that are not attributed to an instance.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FrontLoad {
-    /// Requests that wait for an instance now.
+    /// Requests currently waiting for an instance.
     #[prost(uint32, tag = "1")]
     pub waiting: u32,
-    /// Requests that got no instance: none came in time, or too many waited.
+    /// Requests rejected because no instance became available in time or the queue was full.
     #[prost(uint64, tag = "2")]
     pub refused: u64,
-    /// Clients that connected.
+    /// Number of new client connections.
     #[prost(uint64, tag = "3")]
     pub connections: u64,
-    /// Clients that are connected now.
+    /// Number of currently open client connections.
     #[prost(uint32, tag = "4")]
     pub connected: u32,
 }
-/// What one node had with one instance.
+/// Traffic from one node to one instance.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstanceLoad {
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Requests under way now; in mode tcp connections.
+    /// Current in-flight requests (connections in tcp mode).
     #[prost(uint32, tag = "2")]
     pub in_flight: u32,
-    /// Absent = it gets requests.
+    /// Set if the instance is ejected.
     #[prost(message, optional, tag = "3")]
     pub out: ::core::option::Option<InstanceOut>,
-    /// What happened since the last report.
+    /// Counts since the last report.
     #[prost(message, optional, tag = "4")]
     pub counts: ::core::option::Option<LoadCounts>,
 }
-/// What happened in a time.
+/// Request counts for a period.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoadCounts {
-    /// Tries sent its way, also those that did not reach it.
+    /// Attempts sent to the instance, including those that did not reach it.
     #[prost(uint64, tag = "1")]
     pub tries: u64,
-    /// Tries of requests that had failed elsewhere.
+    /// Retries of requests that had failed on another instance.
     #[prost(uint64, tag = "2")]
     pub retries: u64,
-    /// Answers with a status below 400; in mode tcp connections.
+    /// Responses with a status below 400 (connections in tcp mode).
     #[prost(uint64, tag = "3")]
     pub ok: u64,
-    /// Answers with 4xx.
+    /// Responses with a 4xx status.
     #[prost(uint64, tag = "4")]
     pub client_errors: u64,
-    /// Answers with 5xx.
+    /// Responses with a 5xx status.
     #[prost(uint64, tag = "5")]
     pub server_errors: u64,
-    /// No connection.
+    /// Attempts that failed to connect.
     #[prost(uint64, tag = "6")]
     pub unreachable: u64,
-    /// No answer in time.
+    /// Attempts that timed out waiting for a response.
     #[prost(uint64, tag = "7")]
     pub late: u64,
-    /// The connection ended before the answer.
+    /// Attempts whose connection closed before the response.
     #[prost(uint64, tag = "8")]
     pub broken: u64,
-    /// The client went away before the answer.
+    /// Attempts whose client disconnected before the response.
     #[prost(uint64, tag = "9")]
     pub abandoned: u64,
-    /// Bodies of HTTP requests, and all bytes of connections.
+    /// Bytes received from clients: HTTP request bodies, or all bytes of a connection.
     #[prost(uint64, tag = "10")]
     pub bytes_in: u64,
-    /// The other way.
+    /// Bytes sent to clients, counted in the same way.
     #[prost(uint64, tag = "11")]
     pub bytes_out: u64,
-    /// It was put out for a while.
+    /// Number of times that the instance was ejected.
     #[prost(uint64, tag = "12")]
     pub ejections: u64,
-    /// Of the answers that came.
+    /// Latencies of the responses received.
     #[prost(message, optional, tag = "13")]
     pub latencies: ::core::option::Option<Latencies>,
 }
-/// How often it took how long, from the choice of the instance to the head of its answer (mode tcp: to the connection).
-/// Bucket b of the first eight begins at b µs; others at ((b mod 8) + 8) << (b / 8 - 1) µs, so eight to a doubling. There
-/// are 200; the last ones count also what took longer.
+/// A histogram of the time from selecting an instance to receiving the response headers (in tcp mode, to establishing
+/// the connection). For the first eight buckets, bucket b starts at b µs. The others start at
+/// `((b mod 8) + 8) << (b / 8 - 1)` µs, which gives eight buckets per doubling. There are 200 buckets, and the last ones
+/// also count longer latencies.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Latencies {
-    /// Numbers of the buckets that are not empty, in ascending order.
+    /// Indexes of the non-empty buckets, in ascending order.
     #[prost(uint32, repeated, tag = "1")]
     pub buckets: ::prost::alloc::vec::Vec<u32>,
-    /// One for each of `buckets`.
+    /// One count for each entry in `buckets`.
     #[prost(uint64, repeated, tag = "2")]
     pub counts: ::prost::alloc::vec::Vec<u64>,
 }
-/// It gets no requests from the node.
+/// The instance is ejected and receives no requests from the node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstanceOut {
-    /// Why the balancer took it out.
+    /// Why the load balancer ejected the instance.
     #[prost(enumeration = "OutCause", tag = "1")]
     pub cause: i32,
-    /// From then on; absent = until a check finds it well.
+    /// The remaining ejection time. Unset if the instance stays ejected until a health check passes.
     #[prost(message, optional, tag = "2")]
     pub remaining: ::core::option::Option<::prost_types::Duration>,
 }
-/// What it is out for.
+/// The reason for an ejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum OutCause {
     Unspecified = 0,
-    /// 502, 503 or 504, too often in a row.
+    /// Too many consecutive 502, 503 or 504 responses.
     ServerErrors = 1,
-    /// No connection, too often in a row.
+    /// Too many consecutive connection failures.
     Unreachable = 2,
-    /// No answer in time, too often in a row.
+    /// Too many consecutive timeouts.
     Late = 3,
-    /// Connections ended before the answer, too often in a row.
+    /// Too many consecutive connections that closed before the response.
     Broken = 4,
-    /// The balancer's own checks fail.
+    /// The load balancer's active health checks are failing.
     Check = 5,
 }
 impl OutCause {
@@ -9570,7 +9636,8 @@ pub mod balance_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// How requests are shared out, as nodes' balancers measured it lately. Kept in the leader's memory only.
+    /// Reports recent request distribution as measured by the nodes' load balancers. The data is kept only in the leader's
+    /// memory.
     #[derive(Debug, Clone)]
     pub struct BalanceServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9672,7 +9739,8 @@ pub mod balance_service_server {
             tonic::Status,
         >;
     }
-    /// How requests are shared out, as nodes' balancers measured it lately. Kept in the leader's memory only.
+    /// Reports recent request distribution as measured by the nodes' load balancers. The data is kept only in the leader's
+    /// memory.
     #[derive(Debug)]
     pub struct BalanceServiceServer<T> {
         inner: Arc<T>,
@@ -9798,108 +9866,109 @@ pub mod balance_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// One sample of a machine.
+/// A resource usage sample for a machine.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HostUsage {
-    /// When it was measured, by the node's clock.
+    /// When the sample was taken, by the node's clock.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Thousandths of a core in use since the sample before.
+    /// CPU usage in millicores since the previous sample.
     #[prost(uint64, tag = "2")]
     pub cpu_millis: u64,
-    /// Thousandths of a core there are.
+    /// Total CPU in millicores.
     #[prost(uint64, tag = "3")]
     pub cpu_total_millis: u64,
-    /// Memory in use: all but what new processes could get.
+    /// Memory in use: the total minus what is available to new processes.
     #[prost(uint64, tag = "4")]
     pub memory_bytes: u64,
-    /// Memory there is.
+    /// Total memory.
     #[prost(uint64, tag = "5")]
     pub memory_total_bytes: u64,
     /// One-minute load average.
     #[prost(double, tag = "6")]
     pub load_one: f64,
-    /// Of the file system of the agent's data folder.
+    /// Used space on the file system that contains the agent's data directory.
     #[prost(uint64, tag = "7")]
     pub disk_bytes: u64,
     /// Size of that file system.
     #[prost(uint64, tag = "8")]
     pub disk_total_bytes: u64,
-    /// Bytes per second since the sample before, without loopback.
+    /// Bytes received per second since the previous sample, excluding loopback.
     #[prost(uint64, tag = "9")]
     pub network_receive_rate: u64,
-    /// The same for bytes sent.
+    /// Bytes sent per second since the previous sample, excluding loopback.
     #[prost(uint64, tag = "10")]
     pub network_transmit_rate: u64,
-    /// Bytes per second of whole disks since the sample before.
+    /// Bytes read per second from whole disks since the previous sample.
     #[prost(uint64, optional, tag = "11")]
     pub disk_read_rate: ::core::option::Option<u64>,
-    /// The same for bytes written.
+    /// Bytes written per second to whole disks since the previous sample.
     #[prost(uint64, optional, tag = "12")]
     pub disk_write_rate: ::core::option::Option<u64>,
-    /// Processes and threads.
+    /// Number of processes and threads.
     #[prost(uint64, optional, tag = "13")]
     pub pids: ::core::option::Option<u64>,
-    /// Processes that the kernel killed for want of memory, since the machine began.
+    /// Number of OOM kills since the machine booted.
     #[prost(uint64, optional, tag = "14")]
     pub oom_kills: ::core::option::Option<u64>,
     /// How long processes waited for resources.
     #[prost(message, optional, tag = "15")]
     pub pressure: ::core::option::Option<Pressure>,
 }
-/// Thousandths of the time since the sample before in which at least one process waited for want of the resource.
+/// Share of time since the previous sample, in thousandths, during which at least one process was stalled waiting for a
+/// resource.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Pressure {
-    /// For the CPU.
+    /// CPU pressure.
     #[prost(uint32, optional, tag = "1")]
     pub cpu_permille: ::core::option::Option<u32>,
-    /// For memory.
+    /// Memory pressure.
     #[prost(uint32, optional, tag = "2")]
     pub memory_permille: ::core::option::Option<u32>,
-    /// For disks.
+    /// Disk I/O pressure.
     #[prost(uint32, optional, tag = "3")]
     pub io_permille: ::core::option::Option<u32>,
 }
-/// One sample of an instance's container.
+/// A resource usage sample for an instance's container.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstanceUsage {
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// When it was measured, by the node's clock.
+    /// When the sample was taken, by the node's clock.
     #[prost(message, optional, tag = "2")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Thousandths of a core in use since the sample before.
+    /// CPU usage in millicores since the previous sample.
     #[prost(uint64, tag = "3")]
     pub cpu_millis: u64,
-    /// Without inactive file cache.
+    /// Memory usage, excluding inactive file cache.
     #[prost(uint64, tag = "4")]
     pub memory_bytes: u64,
-    /// Bytes per second since the sample before.
+    /// Bytes received per second since the previous sample.
     #[prost(uint64, tag = "5")]
     pub network_receive_rate: u64,
-    /// The same for bytes sent.
+    /// Bytes sent per second since the previous sample.
     #[prost(uint64, tag = "6")]
     pub network_transmit_rate: u64,
-    /// Bytes per second of block devices since the sample before.
+    /// Bytes read per second from block devices since the previous sample.
     #[prost(uint64, optional, tag = "7")]
     pub disk_read_rate: ::core::option::Option<u64>,
-    /// The same for bytes written.
+    /// Bytes written per second to block devices since the previous sample.
     #[prost(uint64, optional, tag = "8")]
     pub disk_write_rate: ::core::option::Option<u64>,
-    /// Periods in which it was held back by its CPU limit, thousandths of those in which it wanted to run.
+    /// Share of runnable periods, in thousandths, in which the container was throttled by its CPU limit.
     #[prost(uint32, optional, tag = "9")]
     pub throttled_permille: ::core::option::Option<u32>,
-    /// Processes and threads.
+    /// Number of processes and threads.
     #[prost(uint64, optional, tag = "10")]
     pub pids: ::core::option::Option<u64>,
-    /// Processes that the kernel killed for want of memory, since the container began.
+    /// Number of OOM kills since the container started.
     #[prost(uint64, optional, tag = "11")]
     pub oom_kills: ::core::option::Option<u64>,
     /// How long its processes waited for resources.
@@ -9910,13 +9979,13 @@ pub struct InstanceUsage {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeUsage {
-    /// Id of the node.
+    /// ID of the node.
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
     /// Name of the node.
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
-    /// Its newest sample.
+    /// The node's latest sample.
     #[prost(message, optional, tag = "3")]
     pub usage: ::core::option::Option<HostUsage>,
 }
@@ -9928,7 +9997,7 @@ pub struct ListNodeUsageRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodeUsageResponse {
-    /// Nodes without a sample are left out.
+    /// Nodes without a sample are omitted.
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<NodeUsage>,
 }
@@ -9936,7 +10005,7 @@ pub struct ListNodeUsageResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstanceUsageRequest {
-    /// Only of this service (id or name); empty = all.
+    /// If set, includes only instances of this service (ID or name).
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
 }
@@ -9944,7 +10013,7 @@ pub struct ListInstanceUsageRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstanceUsageResponse {
-    /// Instances without a sample are left out.
+    /// Instances without a sample are omitted.
     #[prost(message, repeated, tag = "1")]
     pub instances: ::prost::alloc::vec::Vec<InstanceUsage>,
 }
@@ -9952,46 +10021,46 @@ pub struct ListInstanceUsageResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceUsage {
-    /// Id of the service.
+    /// ID of the service.
     #[prost(string, tag = "1")]
     pub service_id: ::prost::alloc::string::String,
     /// Name of the service.
     #[prost(string, tag = "2")]
     pub service_name: ::prost::alloc::string::String,
-    /// Counts of its instances now.
+    /// Current instance counts.
     #[prost(message, optional, tag = "3")]
     pub status: ::core::option::Option<ServiceStatus>,
-    /// Of the instances that run and have a sample.
+    /// Total CPU usage of the running instances that have a sample.
     #[prost(uint64, tag = "4")]
     pub cpu_millis: u64,
-    /// The same for memory.
+    /// Total memory usage of the running instances that have a sample.
     #[prost(uint64, tag = "5")]
     pub memory_bytes: u64,
-    /// Absent when it has no ports, or no balancer has told anything lately.
+    /// Unset if the service has no ports or no load balancer has reported recently.
     #[prost(message, optional, tag = "6")]
     pub traffic: ::core::option::Option<ServiceTraffic>,
 }
-/// What balancers measured in the last seconds.
+/// Traffic measured by the load balancers in the last few seconds.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceTraffic {
-    /// Requests asked for in a second, those that were refused or wait included.
+    /// Requests per second, including rejected and queued requests.
     #[prost(double, tag = "1")]
     pub request_rate: f64,
-    /// Tries that failed by the service / all tries; zero when there were none.
+    /// Share of attempts that failed because of the service; zero if there were no attempts.
     #[prost(double, tag = "2")]
     pub error_ratio: f64,
-    /// Requests under way now, over all nodes; in mode tcp connections.
+    /// Current in-flight requests across all nodes (connections in tcp mode).
     #[prost(uint64, tag = "3")]
     pub in_flight: u64,
-    /// Requests that wait for an instance.
+    /// Requests currently waiting for an instance.
     #[prost(uint32, tag = "4")]
     pub waiting: u32,
-    /// To the head of the answer; absent when there was none.
+    /// Median time to the response headers. Unset if there were no responses.
     #[prost(message, optional, tag = "5")]
     pub p50: ::core::option::Option<::prost_types::Duration>,
-    /// As p50, of 95 of 100 answers.
+    /// 95th percentile latency, measured as for p50.
     #[prost(message, optional, tag = "6")]
     pub p95: ::core::option::Option<::prost_types::Duration>,
 }
@@ -10003,7 +10072,7 @@ pub struct ListServiceUsageRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListServiceUsageResponse {
-    /// In the order of names; without runs of jobs that are over.
+    /// Sorted by name. Finished job runs are omitted.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<ServiceUsage>,
 }
@@ -10018,8 +10087,8 @@ pub mod usage_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What nodes, services and instances use, as last measured. Kept in the leader's memory only. An optional figure is absent
-    /// where the kernel does not tell it.
+    /// Reports the latest measured resource usage of nodes, services and instances. The data is kept only in the leader's
+    /// memory. Optional fields are unset if the kernel does not report them.
     #[derive(Debug, Clone)]
     pub struct UsageServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10089,7 +10158,7 @@ pub mod usage_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The newest sample of every node that has one.
+        /// Returns the latest sample for every node that has one.
         pub async fn list_node_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodeUsageRequest>,
@@ -10099,7 +10168,7 @@ pub mod usage_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListNodeUsage", request.into_request()).await
         }
-        /// The newest sample of every running instance that has one.
+        /// Returns the latest sample for every running instance that has one.
         pub async fn list_instance_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::ListInstanceUsageRequest>,
@@ -10109,7 +10178,7 @@ pub mod usage_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListInstanceUsage", request.into_request()).await
         }
-        /// What each service uses and is asked for, over all its instances and all balancers.
+        /// Returns each service's resource usage and traffic, aggregated across all instances and load balancers.
         pub async fn list_service_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServiceUsageRequest>,
@@ -10134,7 +10203,7 @@ pub mod usage_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with UsageServiceServer.
     #[async_trait]
     pub trait UsageService: std::marker::Send + std::marker::Sync + 'static {
-        /// The newest sample of every node that has one.
+        /// Returns the latest sample for every node that has one.
         async fn list_node_usage(
             &self,
             request: tonic::Request<super::ListNodeUsageRequest>,
@@ -10142,7 +10211,7 @@ pub mod usage_service_server {
             tonic::Response<super::ListNodeUsageResponse>,
             tonic::Status,
         >;
-        /// The newest sample of every running instance that has one.
+        /// Returns the latest sample for every running instance that has one.
         async fn list_instance_usage(
             &self,
             request: tonic::Request<super::ListInstanceUsageRequest>,
@@ -10150,7 +10219,7 @@ pub mod usage_service_server {
             tonic::Response<super::ListInstanceUsageResponse>,
             tonic::Status,
         >;
-        /// What each service uses and is asked for, over all its instances and all balancers.
+        /// Returns each service's resource usage and traffic, aggregated across all instances and load balancers.
         async fn list_service_usage(
             &self,
             request: tonic::Request<super::ListServiceUsageRequest>,
@@ -10159,8 +10228,8 @@ pub mod usage_service_server {
             tonic::Status,
         >;
     }
-    /// What nodes, services and instances use, as last measured. Kept in the leader's memory only. An optional figure is absent
-    /// where the kernel does not tell it.
+    /// Reports the latest measured resource usage of nodes, services and instances. The data is kept only in the leader's
+    /// memory. Optional fields are unset if the kernel does not report them.
     #[derive(Debug)]
     pub struct UsageServiceServer<T> {
         inner: Arc<T>,
@@ -10302,25 +10371,25 @@ pub struct SessionRequest {
 pub mod session_request {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// First message of the stream, and only then.
+        /// Must be the first message of the stream, and must not be sent again.
         #[prost(message, tag = "1")]
         Hello(super::Hello),
         /// Sent every Welcome.heartbeat_interval.
         #[prost(message, tag = "2")]
         Heartbeat(super::Heartbeat),
-        /// What happened to instances.
+        /// Instance status updates.
         #[prost(message, tag = "3")]
         Report(super::Report),
-        /// Asks for everything again.
+        /// Requests the full state again.
         #[prost(message, tag = "4")]
         Resync(super::Resync),
         /// Sent once after the Welcome.
         #[prost(message, tag = "5")]
         History(super::UsageHistory),
-        /// Answer to Welcome.wants_assignments: the assignments that the agent follows, in one or more parts.
+        /// Response to Welcome.wants_assignments: the agent's current assignments, in one or more parts.
         #[prost(message, tag = "6")]
         Assigned(super::AssignmentSet),
-        /// What the node's balancer uses now.
+        /// The endpoints that the node's load balancer currently uses.
         #[prost(message, tag = "20")]
         EndpointsApplied(super::EndpointsApplied),
     }
@@ -10335,145 +10404,147 @@ pub struct SessionResponse {
 pub mod session_response {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// Answer of the leader to Hello.
+        /// The leader's response to Hello.
         #[prost(message, tag = "1")]
         Welcome(super::Welcome),
-        /// Answer of any other master to Hello; the stream ends after it.
+        /// The response to Hello from a master that is not the leader. The stream then closes.
         #[prost(message, tag = "2")]
         Redirect(super::Redirect),
-        /// Answer to a Heartbeat.
+        /// Acknowledges a Heartbeat.
         #[prost(message, tag = "3")]
         Heartbeat(super::HeartbeatAnswer),
-        /// All assignments: after the Welcome, and after a Resync. While a recovery is open, it comes at its end.
+        /// All assignments, sent after Welcome and after a Resync. During a recovery, it is delayed until the recovery
+        /// finishes.
         #[prost(message, tag = "4")]
         Set(super::AssignmentSet),
         /// Assignments that changed.
         #[prost(message, tag = "5")]
         Delta(super::AssignmentDelta),
-        /// Asks for the output of one instance.
+        /// Requests the logs of an instance.
         #[prost(message, tag = "6")]
         StartLogs(super::StartLogs),
-        /// Asks for a command in one instance.
+        /// Requests that a command be run in an instance.
         #[prost(message, tag = "7")]
         StartExec(super::StartExec),
         /// Sent when the settings have changed since the Welcome.
         #[prost(message, tag = "8")]
         Monitoring(super::Monitoring),
-        /// Asks for a task with volumes.
+        /// Requests a volume task.
         #[prost(message, tag = "9")]
         StartVolumeTask(super::StartVolumeTask),
-        /// For the node's balancer.
+        /// Endpoints for the node's load balancer.
         #[prost(message, tag = "20")]
         Endpoints(super::EndpointsUpdate),
     }
 }
-/// First message of an agent.
+/// The first message that an agent sends.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Hello {
-    /// Always 1, because masters of version 0.1 accept nothing else. Later masters look at newest_protocol first.
+    /// Always 1, because version 0.1 masters reject any other value. Later masters check newest_protocol first.
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
-    /// Empty when the agent has never been welcomed. Another cluster's is refused with FAILED_PRECONDITION.
+    /// Empty if the agent has never received a Welcome. Another cluster's ID is rejected with FAILED_PRECONDITION.
     #[prost(string, tag = "2")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// Chosen by the agent at its first start and kept in its data folder.
+    /// Generated by the agent on first start and stored in its data directory.
     #[prost(string, tag = "3")]
     pub node_id: ::prost::alloc::string::String,
-    /// Grows with every start of the agent; an older one is refused.
+    /// Incremented each time the agent starts. An older incarnation is rejected.
     #[prost(uint64, tag = "4")]
     pub incarnation: u64,
-    /// Highest term it has obeyed; a master with a lower one is refused by the agent.
+    /// The highest term that the agent has accepted. The agent rejects masters with a lower term.
     #[prost(uint64, tag = "5")]
     pub term: u64,
-    /// The machine as it is now.
+    /// The current description of the machine.
     #[prost(message, optional, tag = "6")]
     pub description: ::core::option::Option<NodeDescription>,
-    /// Everything it holds, running or ended.
+    /// All instances on the node, whether running or exited.
     #[prost(message, repeated, tag = "7")]
     pub instances: ::prost::alloc::vec::Vec<InstanceReport>,
-    /// It understands AssignmentSet.more and EndpointsUpdate.more. Without it each of these is one message, which limits a
-    /// node to 16 MiB of assignments.
+    /// Whether the agent supports AssignmentSet.more and EndpointsUpdate.more. If not, each is sent as a single message,
+    /// which limits the node to 16 MiB of assignments.
     #[prost(bool, tag = "8")]
     pub joins_parts: bool,
-    /// Whose containers its engine holds beside its own. An agent that lost its data folder has a new id, and finds its
-    /// predecessor here; on a machine with several agents it finds the others.
+    /// Other owners of containers in the agent's container engine. An agent that lost its data directory has a new ID and
+    /// finds its predecessor here. On a machine with several agents, it finds the other agents.
     #[prost(message, repeated, tag = "9")]
     pub neighbours: ::prost::alloc::vec::Vec<ContainerOwner>,
-    /// It has no key of its own, and can join with Welcome.join_token.
+    /// The agent has no key of its own and can join with Welcome.join_token.
     #[prost(bool, tag = "10")]
     pub takes_token: bool,
-    /// It understands StartVolumeTask.
+    /// Whether the agent supports StartVolumeTask.
     #[prost(bool, tag = "11")]
     pub runs_volume_tasks: bool,
-    /// Oldest version of this protocol that the agent speaks.
+    /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,
-    /// Newest version of this protocol that the agent speaks; 0 = only that in `protocol`.
+    /// The latest protocol version that the agent supports; 0 means only the version in `protocol`.
     #[prost(uint32, tag = "13")]
     pub newest_protocol: u32,
 }
-/// What the labels of a container say of whose it is.
+/// The owner of a container, according to its labels.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainerOwner {
-    /// Id of the cluster that made the container.
+    /// ID of the cluster that created the container.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// Id of the node that made the container.
+    /// ID of the node that created the container.
     #[prost(string, tag = "2")]
     pub node_id: ::prost::alloc::string::String,
 }
-/// First answer of the leader.
+/// The leader's first response.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Welcome {
-    /// The agent keeps it, and refuses other clusters from then on.
+    /// The agent stores this ID and rejects other clusters from then on.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// For log lines on both sides.
+    /// Correlates log lines on both sides.
     #[prost(string, tag = "2")]
     pub session_id: ::prost::alloc::string::String,
-    /// The leader's term. The agent refuses masters with a lower one.
+    /// The leader's term. The agent rejects masters with a lower term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// Time between two heartbeats.
+    /// Interval between heartbeats.
     #[prost(message, optional, tag = "4")]
     pub heartbeat_interval: ::core::option::Option<::prost_types::Duration>,
-    /// Addresses of all masters' APIs, to fall back on.
+    /// API addresses of all masters, for failover.
     #[prost(string, repeated, tag = "5")]
     pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// How often to measure; absent = the defaults.
+    /// Sampling settings. If unset, the defaults apply.
     #[prost(message, optional, tag = "6")]
     pub monitoring: ::core::option::Option<Monitoring>,
-    /// Those of Hello.neighbours that this cluster has no longer: nobody else stops their containers, so the agent does.
+    /// The nodes in Hello.neighbours that have been removed from this cluster. The agent stops their containers, because
+    /// nothing else will.
     #[prost(string, repeated, tag = "7")]
     pub removed_node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The cluster is being secured: the agent joins with this token, and continues over TLS.
+    /// Set while the cluster is migrating to TLS. The agent joins with this token and continues over TLS.
     #[prost(string, tag = "8")]
     pub join_token: ::prost::alloc::string::String,
-    /// The masters were restored from a backup and do not know everything that runs. The agent sends its assignments, and
-    /// goes on with them until an AssignmentSet comes.
+    /// The masters were restored from a backup and do not know about everything that is running. The agent sends its
+    /// assignments and keeps running them until it receives an AssignmentSet.
     #[prost(bool, tag = "9")]
     pub wants_assignments: bool,
-    /// Version of this protocol for the session: the newest that both sides speak. 0 = the master has version 0.1, which
-    /// speaks protocol 1.
+    /// The session's protocol version: the latest that both sides support. 0 means a version 0.1 master, which uses
+    /// protocol 1.
     #[prost(uint32, tag = "10")]
     pub protocol: u32,
 }
-/// How often to measure; told again when it changes.
+/// Sampling settings. Sent again whenever they change.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Monitoring {
-    /// Of the machine, and of containers whose service says nothing else; absent = 10 s.
+    /// Sampling interval for the machine, and for containers whose service does not override it. Default: 10 s.
     #[prost(message, optional, tag = "1")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// Unspecified = periodic.
+    /// Default: periodic.
     #[prost(enumeration = "Sampling", tag = "2")]
     pub sampling: i32,
-    /// Services with an interval of their own.
+    /// Services that override the interval.
     #[prost(message, repeated, tag = "3")]
     pub services: ::prost::alloc::vec::Vec<ServiceMonitoring>,
 }
@@ -10481,22 +10552,22 @@ pub struct Monitoring {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceMonitoring {
-    /// Id of the service.
+    /// ID of the service.
     #[prost(string, tag = "1")]
     pub service_id: ::prost::alloc::string::String,
-    /// Between two measurements of its containers, 1 s to 30 s.
+    /// Sampling interval for the service's containers, 1 s to 30 s.
     #[prost(message, optional, tag = "2")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
 }
-/// The asked master does not lead.
+/// The master that received the request is not the leader.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Redirect {
-    /// API address of the leader; empty when none is known.
+    /// API address of the leader. Empty if the leader is unknown.
     #[prost(string, tag = "1")]
     pub leader: ::prost::alloc::string::String,
-    /// API addresses of all masters that the asked one knows.
+    /// API addresses of all masters known to this master.
     #[prost(string, repeated, tag = "2")]
     pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -10505,25 +10576,25 @@ pub struct Redirect {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Heartbeat {
-    /// Absent when nothing new was measured.
+    /// Unset if there is no new sample.
     #[prost(message, optional, tag = "1")]
     pub host: ::core::option::Option<HostUsage>,
-    /// Containers that were measured since the last heartbeat.
+    /// Container samples taken since the last heartbeat.
     #[prost(message, repeated, tag = "2")]
     pub instances: ::prost::alloc::vec::Vec<InstanceUsage>,
-    /// What its balancer did since the last heartbeat; absent = it has none.
+    /// Load balancer activity since the last heartbeat. Unset if the node has no load balancer.
     #[prost(message, optional, tag = "3")]
     pub load: ::core::option::Option<LoadReport>,
-    /// The container engine has not answered for 20 s: the node counts as lost, though it is heard.
+    /// The container engine has been unresponsive for 20 s. The node is treated as lost even though it sends heartbeats.
     #[prost(bool, tag = "4")]
     pub engine_silent: bool,
 }
-/// What was measured in the last minutes, oldest first: told once to each new leader, soon after the Welcome.
+/// Samples from the last few minutes, oldest first. Sent once to each new leader, shortly after Welcome.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UsageHistory {
-    /// The oldest first.
+    /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub moments: ::prost::alloc::vec::Vec<UsageMoment>,
 }
@@ -10531,14 +10602,14 @@ pub struct UsageHistory {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UsageMoment {
-    /// The machine; absent when it was not measured then.
+    /// The machine's sample. Unset if the machine was not sampled at this time.
     #[prost(message, optional, tag = "1")]
     pub host: ::core::option::Option<HostUsage>,
-    /// Containers that were measured then.
+    /// Container samples taken at this time.
     #[prost(message, repeated, tag = "2")]
     pub instances: ::prost::alloc::vec::Vec<InstanceUsage>,
 }
-/// The leader is there.
+/// Confirms that the leader is alive.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -10547,19 +10618,19 @@ pub struct HeartbeatAnswer {
     #[prost(uint64, tag = "1")]
     pub term: u64,
 }
-/// News of some instances.
+/// Status updates for a set of instances.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Report {
-    /// Each instance at most once.
+    /// At most one entry per instance.
     #[prost(message, repeated, tag = "1")]
     pub instances: ::prost::alloc::vec::Vec<InstanceReport>,
 }
-/// News of one instance.
+/// A status update for one instance.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InstanceReport {
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
     #[prost(oneof = "instance_report::News", tags = "2, 3")]
@@ -10569,48 +10640,48 @@ pub struct InstanceReport {
 pub mod instance_report {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum News {
-        /// How far it has come.
+        /// The instance's observed state.
         #[prost(message, tag = "2")]
         Observed(super::Observed),
-        /// It left no trace on the node.
+        /// The instance has been completely removed from the node.
         #[prost(message, tag = "3")]
         Gone(super::Gone),
     }
 }
-/// The instance left no trace on the node.
+/// The instance has been completely removed from the node.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Gone {}
-/// The agent lost the thread; the master answers with a full AssignmentSet.
+/// The agent is out of sync. The master responds with a full AssignmentSet.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Resync {
-    /// For the master's log.
+    /// Logged by the master.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
 }
-/// Everything the node shall hold. What is not in it is removed.
+/// The complete set of instances assigned to the node. Any other instance is removed.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AssignmentSet {
-    /// The leader's term; the agent ignores messages with a lower one than it has obeyed.
+    /// The leader's term. The agent ignores messages whose term is lower than the highest it has accepted.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Number of this message among what the session was told; grows with each.
+    /// Sequence number of this message within the session.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
-    /// Everything the node shall hold, or one part of it.
+    /// All of the node's assignments, or one part of them.
     #[prost(message, repeated, tag = "3")]
     pub assignments: ::prost::alloc::vec::Vec<Assignment>,
-    /// The set goes on in the next AssignmentSet, and counts when its last part has come. Only for an agent that said
+    /// The set continues in the next AssignmentSet and takes effect when the last part arrives. Used only if the agent set
     /// joins_parts.
     #[prost(bool, tag = "4")]
     pub more: bool,
 }
-/// What changed since the generation before.
+/// Changes since the previous generation.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -10618,80 +10689,81 @@ pub struct AssignmentDelta {
     /// As in AssignmentSet.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Applies to exactly this generation; on any other the agent asks for a Resync.
+    /// The generation that this delta applies to. If the agent has a different one, it requests a Resync.
     #[prost(uint64, tag = "2")]
     pub from_generation: u64,
-    /// Number of this message; the next delta builds on it.
+    /// Sequence number of this message, which the next delta builds on.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// New and changed ones, each whole.
+    /// New and changed assignments, each in full.
     #[prost(message, repeated, tag = "4")]
     pub upserts: ::prost::alloc::vec::Vec<Assignment>,
-    /// Ids that are no longer the node's; what is left of them is removed.
+    /// IDs of instances that are no longer assigned to the node. The agent removes whatever remains of them.
     #[prost(string, repeated, tag = "5")]
     pub removals: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// One instance the node shall hold.
+/// An instance assigned to the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignment {
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "1")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Id of its service.
+    /// ID of its service.
     #[prost(string, tag = "2")]
     pub service_id: ::prost::alloc::string::String,
     /// Name of its service.
     #[prost(string, tag = "3")]
     pub service_name: ::prost::alloc::string::String,
-    /// Number of the replica; 0 for a global service.
+    /// Replica number; 0 for a global service.
     #[prost(uint32, tag = "4")]
     pub slot: u32,
-    /// Version of the service's spec that it runs.
+    /// The generation of the service spec that the instance runs.
     #[prost(uint64, tag = "5")]
     pub generation: u64,
-    /// Whether the container shall run, be stopped or be removed.
+    /// Whether the container should be running, stopped or removed.
     #[prost(enumeration = "Desired", tag = "6")]
     pub desired: i32,
-    /// With placeholders filled in for this instance.
+    /// The container spec, with placeholders expanded for this instance.
     #[prost(message, optional, tag = "7")]
     pub container: ::core::option::Option<ContainerSpec>,
-    /// Of the resources, what the kernel enforces.
+    /// Resource limits, enforced by the kernel.
     #[prost(message, optional, tag = "8")]
     pub limit: ::core::option::Option<Resources>,
-    /// Reservations weigh CPU shares.
+    /// Resource reservations, which determine CPU shares.
     #[prost(message, optional, tag = "9")]
     pub reservation: ::core::option::Option<Resources>,
-    /// Absent = restart after every end.
+    /// If unset, the container is restarted whenever it exits.
     #[prost(message, optional, tag = "10")]
     pub restart: ::core::option::Option<RestartPolicy>,
-    /// Container ports and the node's ports that lead to them.
+    /// Mappings from host ports to container ports.
     #[prost(message, repeated, tag = "11")]
     pub ports: ::prost::alloc::vec::Vec<PortBinding>,
-    /// Its progress as the masters know it: an agent that lost its data goes on from there.
+    /// The last attempt known to the masters. An agent that lost its data resumes from it.
     #[prost(uint32, tag = "12")]
     pub attempt: u32,
-    /// Generic resources of the node that are its own.
+    /// Generic resources on the node that are allocated to the instance.
     #[prost(message, repeated, tag = "13")]
     pub devices: ::prost::alloc::vec::Vec<DeviceShare>,
-    /// Of the resources: processes and threads at the same time; absent = 4,096.
+    /// Maximum number of concurrent processes and threads. Default: 4,096.
     #[prost(uint32, optional, tag = "14")]
     pub pids: ::core::option::Option<u32>,
-    /// What the masters know of the attempt, for an agent that lost its data.
+    /// What the masters know about the attempt, for an agent that lost its data.
     #[prost(message, optional, tag = "15")]
     pub known: ::core::option::Option<Known>,
-    /// The stack that the service is of; empty = of none.
+    /// The stack that the service belongs to, if any.
     #[prost(string, tag = "16")]
     pub stack: ::prost::alloc::string::String,
-    /// Others reach it by name: ports that its image exposes are bound beside `ports`, where the engine likes.
+    /// The instance is reachable by name. In addition to `ports`, the ports that its image exposes are bound to host ports
+    /// chosen by the engine.
     #[prost(bool, tag = "17")]
     pub is_named: bool,
 }
-/// What an agent once reported of an attempt.
+/// The state of an attempt, as previously reported by an agent.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Known {
-    /// It has been Ready.
+    /// Whether the attempt has ever been Ready.
     #[prost(bool, tag = "1")]
     pub was_ready: bool,
     /// As in Observed.
@@ -10701,27 +10773,27 @@ pub struct Known {
     #[prost(message, optional, tag = "3")]
     pub restarts: ::core::option::Option<Restarts>,
 }
-/// Asks the agent to open PushLogs with this stream id.
+/// Instructs the agent to open PushLogs with this stream ID.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartLogs {
-    /// Chosen by the master; PushLogs names it.
+    /// Generated by the master and echoed in PushLogs.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Go on with what is written from now on.
+    /// Keep streaming new lines.
     #[prost(bool, tag = "3")]
     pub follow: bool,
-    /// Only the last lines; absent = all.
+    /// Number of lines to return from the end of the log. Default: all.
     #[prost(uint32, optional, tag = "4")]
     pub tail: ::core::option::Option<u32>,
-    /// Only lines since then, by the node's clock; absent = all.
+    /// Return only lines since this time, by the node's clock. Default: all.
     #[prost(message, optional, tag = "5")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
-    /// Of the container before the newest one.
+    /// Return the logs of the previous container.
     #[prost(bool, tag = "6")]
     pub previous: bool,
 }
@@ -10729,28 +10801,28 @@ pub struct StartLogs {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PushLogsRequest {
-    /// On the first message; later ones may leave it out.
+    /// Required in the first message and optional afterwards.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
     /// In the order in which they were written.
     #[prost(message, repeated, tag = "2")]
     pub lines: ::prost::alloc::vec::Vec<LogLine>,
-    /// Set on the last message when the output cannot be had.
+    /// Set in the last message if the logs cannot be read.
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
-    /// Which container of the instance wrote the lines, from 1; 0 = not known.
+    /// The attempt (container) that wrote the lines, starting at 1; 0 if unknown.
     #[prost(uint32, tag = "4")]
     pub attempt: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogLine {
-    /// Where it was written.
+    /// The stream that the line was written to.
     #[prost(enumeration = "LogStream", tag = "1")]
     pub stream: i32,
-    /// When it was written, by the node's clock.
+    /// When the line was written, by the node's clock.
     #[prost(message, optional, tag = "2")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// One line without its end, or a part of a very long one.
+    /// One line without its line terminator, or part of a very long line.
     #[prost(bytes = "bytes", tag = "3")]
     pub line: ::prost::bytes::Bytes,
 }
@@ -10758,15 +10830,15 @@ pub struct LogLine {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PushLogsResponse {}
-/// Asks the agent to open ServeExec with this stream id.
+/// Instructs the agent to open ServeExec with this stream ID.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartExec {
-    /// Chosen by the master; ServeExec names it.
+    /// Generated by the master and echoed in ServeExec.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
-    /// Id of the instance.
+    /// ID of the instance.
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
 }
@@ -10774,16 +10846,16 @@ pub struct StartExec {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeExecRequest {
-    /// On the first message only.
+    /// Set only in the first message.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
-    /// Absent on the first message.
+    /// Unset in the first message.
     #[prost(message, optional, tag = "2")]
     pub response: ::core::option::Option<ExecResponse>,
-    /// Set on the last message when the command cannot be run or followed.
+    /// Set in the last message if the command cannot be run or its output cannot be streamed.
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
-    /// On the first message only: the agent knows ExecStart.connect_to. Earlier versions leave it out.
+    /// Whether the agent supports ExecStart.connect_to. Set only in the first message; earlier versions omit it.
     #[prost(bool, tag = "4")]
     pub can_connect: bool,
 }
@@ -10791,16 +10863,16 @@ pub struct ServeExecRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeExecResponse {
-    /// What the caller sent, unchanged.
+    /// The caller's request, unmodified.
     #[prost(message, optional, tag = "1")]
     pub request: ::core::option::Option<ExecRequest>,
 }
-/// Asks the agent to open ServeVolumeTask with this stream id.
+/// Instructs the agent to open ServeVolumeTask with this stream ID.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartVolumeTask {
-    /// Chosen by the master; ServeVolumeTask names it.
+    /// Generated by the master and echoed in ServeVolumeTask.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
 }
@@ -10808,19 +10880,19 @@ pub struct StartVolumeTask {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeVolumeTaskRequest {
-    /// On the first message only.
+    /// Set only in the first message.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
-    /// At least every 5 s while the task runs.
+    /// Sent at least every 5 s while the task is running.
     #[prost(message, optional, tag = "2")]
     pub progress: ::core::option::Option<VolumeProgress>,
-    /// Set on the last message if the task succeeded.
+    /// Set in the last message if the task succeeded.
     #[prost(message, optional, tag = "3")]
     pub result: ::core::option::Option<VolumeTaskResult>,
-    /// Set on the last message if it failed: the object, the cause and what to do.
+    /// Set in the last message if the task failed. States the object, the cause and the remedy.
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
-    /// With an error: the task has changed no volume.
+    /// Set together with `error` if the task did not modify any volume.
     #[prost(bool, tag = "5")]
     pub unchanged: bool,
 }
@@ -10828,7 +10900,7 @@ pub struct ServeVolumeTaskRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeVolumeTaskResponse {
-    /// The only message.
+    /// The task. This is the only message in the stream.
     #[prost(message, optional, tag = "1")]
     pub task: ::core::option::Option<VolumeTask>,
 }
@@ -10836,20 +10908,20 @@ pub struct ServeVolumeTaskResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchConfigRequest {
-    /// Id of the node that asks.
+    /// ID of the requesting node.
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// Of an assignment that names the config; empty = a route does.
+    /// The instance whose assignment references the config. Empty if a route references it.
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Id of the config.
+    /// ID of the config.
     #[prost(string, tag = "3")]
     pub config_id: ::prost::alloc::string::String,
-    /// With placeholders filled in for the instance, as it names the config.
+    /// Expand placeholders for the instance, as its reference to the config specifies.
     #[prost(bool, tag = "4")]
     pub template: bool,
-    /// Asks for the login for the registry of this image instead, which an instance of the node needs. The other fields
-    /// except node_id are empty then.
+    /// Instead of a config, requests the registry credentials for this image, which an instance on the node needs. All
+    /// other fields except node_id are then empty.
     #[prost(string, tag = "5")]
     pub registry_login_for: ::prost::alloc::string::String,
 }
@@ -10857,7 +10929,7 @@ pub struct FetchConfigRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchConfigResponse {
-    /// At most 1,000 KiB, more when placeholders were filled in. Of a login: NAME:PASSWORD.
+    /// At most 1,000 KiB before placeholders are expanded. For registry credentials, NAME:PASSWORD.
     #[prost(bytes = "bytes", tag = "1")]
     pub content: ::prost::bytes::Bytes,
 }
@@ -10872,7 +10944,7 @@ pub mod agent_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Between agents and masters. Not for users.
+    /// Internal API between agents and masters.
     #[derive(Debug, Clone)]
     pub struct AgentServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10942,10 +11014,11 @@ pub mod agent_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// One stream per agent, to the leader. The agent sends Hello first, the master answers Welcome (or Redirect
-        /// and the end of the stream, when it does not lead), then a full AssignmentSet and all endpoints, then increments. The agent sends
-        /// Reports as things happen and a Heartbeat every heartbeat_interval, answered by a Heartbeat; whoever hears nothing
-        /// for three intervals ends the stream. A malformed message ends the stream with INVALID_ARGUMENT.
+        /// Each agent opens one stream to the leader. The agent sends Hello, and the leader responds with Welcome, followed by
+        /// a full AssignmentSet, all endpoints, and then incremental updates. A master that is not the leader responds with
+        /// Redirect and closes the stream. The agent sends a Report when something changes and a Heartbeat every
+        /// heartbeat_interval, which the master acknowledges. Either side closes the stream if it receives nothing for three
+        /// intervals. A malformed message closes the stream with INVALID_ARGUMENT.
         pub async fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SessionRequest>,
@@ -10970,8 +11043,8 @@ pub mod agent_service_client {
                 .insert(GrpcMethod::new("skein.v1.AgentService", "Session"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Output of one instance, asked for by StartLogs on the session; sent to the master that asked. It ends when the
-        /// master ends it.
+        /// Streams the logs of one instance to the master that requested them with StartLogs on the session. The stream stays
+        /// open until the master closes it.
         pub async fn push_logs(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PushLogsRequest>,
@@ -10996,8 +11069,9 @@ pub mod agent_service_client {
                 .insert(GrpcMethod::new("skein.v1.AgentService", "PushLogs"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Content of a config that an assignment of the node names, or a route (the balancer of every node needs its
-        /// certificate). PERMISSION_DENIED for any other. It never changes, so the agent keeps it.
+        /// Returns the content of a config that is referenced by one of the node's assignments or by a route (every node's
+        /// load balancer needs the route's certificate). Fails with PERMISSION_DENIED for any other config. Configs are
+        /// immutable, so the agent caches them.
         pub async fn fetch_config(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchConfigRequest>,
@@ -11007,9 +11081,9 @@ pub mod agent_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AgentService/FetchConfig", request.into_request()).await
         }
-        /// A command in one instance, asked for by StartExec on the session; opened on a connection of its own to the master
-        /// that asked. The agent sends stream_id first; the master answers with what the caller sends, `start` first. Either
-        /// end of the stream before `exit` or `error` ends the command.
+        /// Runs a command in an instance. The agent opens this stream on a separate connection to the master that sent
+        /// StartExec on the session. The agent sends stream_id first, and the master relays the caller's messages, beginning
+        /// with `start`. If either side closes the stream before `exit` or `error`, the command is terminated.
         pub async fn serve_exec(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ServeExecRequest>,
@@ -11034,9 +11108,9 @@ pub mod agent_service_client {
                 .insert(GrpcMethod::new("skein.v1.AgentService", "ServeExec"));
             self.inner.streaming(req, path, codec).await
         }
-        /// A task with volumes of the node, asked for by StartVolumeTask on the session; opened on a connection of its own to
-        /// the master that asked. The agent sends stream_id first, and the master answers with the task. If either end closes
-        /// the stream before `result` or `error`, the task is cancelled.
+        /// Runs a task on the node's volumes. The agent opens this stream on a separate connection to the master that sent
+        /// StartVolumeTask on the session. The agent sends stream_id first, and the master responds with the task. If either
+        /// side closes the stream before `result` or `error`, the task is canceled.
         pub async fn serve_volume_task(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -11084,16 +11158,17 @@ pub mod agent_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// One stream per agent, to the leader. The agent sends Hello first, the master answers Welcome (or Redirect
-        /// and the end of the stream, when it does not lead), then a full AssignmentSet and all endpoints, then increments. The agent sends
-        /// Reports as things happen and a Heartbeat every heartbeat_interval, answered by a Heartbeat; whoever hears nothing
-        /// for three intervals ends the stream. A malformed message ends the stream with INVALID_ARGUMENT.
+        /// Each agent opens one stream to the leader. The agent sends Hello, and the leader responds with Welcome, followed by
+        /// a full AssignmentSet, all endpoints, and then incremental updates. A master that is not the leader responds with
+        /// Redirect and closes the stream. The agent sends a Report when something changes and a Heartbeat every
+        /// heartbeat_interval, which the master acknowledges. Either side closes the stream if it receives nothing for three
+        /// intervals. A malformed message closes the stream with INVALID_ARGUMENT.
         async fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::SessionRequest>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
-        /// Output of one instance, asked for by StartLogs on the session; sent to the master that asked. It ends when the
-        /// master ends it.
+        /// Streams the logs of one instance to the master that requested them with StartLogs on the session. The stream stays
+        /// open until the master closes it.
         async fn push_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PushLogsRequest>>,
@@ -11101,8 +11176,9 @@ pub mod agent_service_server {
             tonic::Response<super::PushLogsResponse>,
             tonic::Status,
         >;
-        /// Content of a config that an assignment of the node names, or a route (the balancer of every node needs its
-        /// certificate). PERMISSION_DENIED for any other. It never changes, so the agent keeps it.
+        /// Returns the content of a config that is referenced by one of the node's assignments or by a route (every node's
+        /// load balancer needs the route's certificate). Fails with PERMISSION_DENIED for any other config. Configs are
+        /// immutable, so the agent caches them.
         async fn fetch_config(
             &self,
             request: tonic::Request<super::FetchConfigRequest>,
@@ -11116,9 +11192,9 @@ pub mod agent_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// A command in one instance, asked for by StartExec on the session; opened on a connection of its own to the master
-        /// that asked. The agent sends stream_id first; the master answers with what the caller sends, `start` first. Either
-        /// end of the stream before `exit` or `error` ends the command.
+        /// Runs a command in an instance. The agent opens this stream on a separate connection to the master that sent
+        /// StartExec on the session. The agent sends stream_id first, and the master relays the caller's messages, beginning
+        /// with `start`. If either side closes the stream before `exit` or `error`, the command is terminated.
         async fn serve_exec(
             &self,
             request: tonic::Request<tonic::Streaming<super::ServeExecRequest>>,
@@ -11129,9 +11205,9 @@ pub mod agent_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// A task with volumes of the node, asked for by StartVolumeTask on the session; opened on a connection of its own to
-        /// the master that asked. The agent sends stream_id first, and the master answers with the task. If either end closes
-        /// the stream before `result` or `error`, the task is cancelled.
+        /// Runs a task on the node's volumes. The agent opens this stream on a separate connection to the master that sent
+        /// StartVolumeTask on the session. The agent sends stream_id first, and the master responds with the task. If either
+        /// side closes the stream before `result` or `error`, the task is canceled.
         async fn serve_volume_task(
             &self,
             request: tonic::Request<tonic::Streaming<super::ServeVolumeTaskRequest>>,
@@ -11140,7 +11216,7 @@ pub mod agent_service_server {
             tonic::Status,
         >;
     }
-    /// Between agents and masters. Not for users.
+    /// Internal API between agents and masters.
     #[derive(Debug)]
     pub struct AgentServiceServer<T> {
         inner: Arc<T>,
@@ -11462,25 +11538,25 @@ pub mod agent_service_server {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertConfig {
-    /// Added to every alert, so that receivers tell clusters apart.
+    /// Labels added to every alert, so that receivers can distinguish clusters.
     #[prost(map = "string, string", tag = "1")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Rules of the default pack that are off; `*` = all of them.
+    /// Default rules to disable; `*` disables all of them.
     #[prost(string, repeated, tag = "2")]
     pub disabled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// At most 500. One named like a rule of the default pack takes its place.
+    /// At most 500. A rule with the same name as a default rule overrides it.
     #[prost(message, repeated, tag = "3")]
     pub rules: ::prost::alloc::vec::Vec<AlertRule>,
-    /// Whom alerts go to; its first level takes every alert.
+    /// The routing tree. The root route matches every alert.
     #[prost(message, optional, tag = "4")]
     pub route: ::core::option::Option<AlertRoute>,
     /// At most 100.
     #[prost(message, repeated, tag = "5")]
     pub receivers: ::prost::alloc::vec::Vec<AlertReceiver>,
-    /// Alerts that are not sent while others fire.
+    /// Rules that suppress some alerts while others are firing.
     #[prost(message, repeated, tag = "6")]
     pub inhibit: ::prost::alloc::vec::Vec<AlertInhibition>,
 }
@@ -11488,28 +11564,30 @@ pub struct AlertConfig {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertRule {
-    /// The label alertname of its alerts.
+    /// The value of the alertname label on the rule's alerts.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// A part of PromQL, with its meaning (docs/alerts.md). Each element it gives is an alert.
+    /// An expression in a subset of PromQL, with the same semantics (see docs/alerts.md). Each element of the result is an
+    /// alert.
     #[prost(string, tag = "2")]
     pub expr: ::prost::alloc::string::String,
-    /// `for`: it has to hold for this long before it fires.
+    /// `for`: how long the expression must be true before the alert fires.
     #[prost(message, optional, tag = "3")]
     pub hold: ::core::option::Option<::prost_types::Duration>,
-    /// `keep_firing_for`: it goes on firing for this long when it holds no more.
+    /// `keep_firing_for`: how long the alert keeps firing after the expression is no longer true.
     #[prost(message, optional, tag = "4")]
     pub keep_firing: ::core::option::Option<::prost_types::Duration>,
-    /// critical, warning, info, or any other word. none = goes only where a route asks for it.
+    /// critical, warning, info or any other word. Alerts with severity none are sent only by routes that explicitly match
+    /// them.
     #[prost(string, tag = "5")]
     pub severity: ::prost::alloc::string::String,
-    /// Added to its alerts; {{ $labels.NAME }} and {{ $value }} are filled in.
+    /// Labels added to the rule's alerts. {{ $labels.NAME }} and {{ $value }} are expanded.
     #[prost(map = "string, string", tag = "6")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// For people; filled in as labels.
+    /// Human-readable details, expanded in the same way as labels.
     #[prost(map = "string, string", tag = "7")]
     pub annotations: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -11520,28 +11598,31 @@ pub struct AlertRule {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertRoute {
-    /// severity="critical", team=~"web|db"; all have to hold. None on the first level.
+    /// Label matchers, such as severity="critical" or team=~"web|db". All must match. The root route has none.
     #[prost(string, repeated, tag = "1")]
     pub matchers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Empty = of the route above.
+    /// If empty, inherited from the parent route.
     #[prost(string, tag = "2")]
     pub receiver: ::prost::alloc::string::String,
-    /// Absent = as above; on the first level by alertname.
+    /// If unset, inherited from the parent route. The root route defaults to alertname.
     #[prost(message, optional, tag = "3")]
     pub group_by: ::core::option::Option<AlertGroupBy>,
-    /// How long the first alert of a group waits for others. Absent = as above; on the first level 30 s.
+    /// How long the first alert in a group waits for others. If unset, inherited from the parent route. The root route
+    /// defaults to 30 s.
     #[prost(message, optional, tag = "4")]
     pub group_wait: ::core::option::Option<::prost_types::Duration>,
-    /// Between two messages about news of a group. Absent = as above; on the first level 5 min.
+    /// Interval between notifications about changes to a group. If unset, inherited from the parent route. The root route
+    /// defaults to 5 min.
     #[prost(message, optional, tag = "5")]
     pub group_interval: ::core::option::Option<::prost_types::Duration>,
-    /// Between two messages when nothing is new. Absent = as above; on the first level 4 h.
+    /// Interval between notifications when nothing has changed. If unset, inherited from the parent route. The root route
+    /// defaults to 4 h.
     #[prost(message, optional, tag = "6")]
     pub repeat_interval: ::core::option::Option<::prost_types::Duration>,
-    /// `continue`: the next routes beside this one are looked at as well.
+    /// `continue`: also evaluate the sibling routes that follow this one.
     #[prost(bool, tag = "7")]
     pub goes_on: bool,
-    /// The first that an alert matches takes it; at most 200 in all, 8 deep.
+    /// Child routes. The first matching route handles the alert. At most 200 routes in total, nested at most 8 deep.
     #[prost(message, repeated, tag = "8")]
     pub routes: ::prost::alloc::vec::Vec<AlertRoute>,
 }
@@ -11549,19 +11630,19 @@ pub struct AlertRoute {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertGroupBy {
-    /// `...` = each alert for itself; empty = all together.
+    /// Labels to group by. `...` puts each alert in its own group, and an empty list puts all alerts in one group.
     #[prost(string, repeated, tag = "1")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlertReceiver {
-    /// Unique.
+    /// Must be unique.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Also tells when an alert is over; absent = yes.
+    /// Whether to also send a notification when an alert resolves. Default: true.
     #[prost(bool, optional, tag = "6")]
     pub send_resolved: ::core::option::Option<bool>,
-    /// Of one try; absent = 10 s.
+    /// Timeout for each delivery attempt. Default: 10 s.
     #[prost(message, optional, tag = "7")]
     pub timeout: ::core::option::Option<::prost_types::Duration>,
     #[prost(oneof = "alert_receiver::Kind", tags = "2, 3, 4, 5")]
@@ -11571,44 +11652,45 @@ pub struct AlertReceiver {
 pub mod alert_receiver {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        /// An HTTP server that takes Alertmanager's payload.
+        /// An HTTP endpoint that accepts the Alertmanager webhook payload.
         #[prost(message, tag = "2")]
         Webhook(super::WebhookReceiver),
-        /// Alertmanagers of your own.
+        /// External Alertmanager instances.
         #[prost(message, tag = "3")]
         Alertmanager(super::AlertmanagerReceiver),
         /// A mail server.
         #[prost(message, tag = "4")]
         Email(super::EmailReceiver),
-        /// A program on the masters.
+        /// An executable on the masters.
         #[prost(message, tag = "5")]
         Exec(super::ExecReceiver),
     }
 }
-/// POST of Alertmanager's webhook payload, version 4.
+/// Sends a POST request with version 4 of the Alertmanager webhook payload.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WebhookReceiver {
-    /// http:// or <https://,> at most 2,048 characters. Required.
+    /// An http:// or https:// URL of at most 2,048 characters. Required.
     #[prost(string, tag = "1")]
     pub url: ::prost::alloc::string::String,
-    /// Such as Authorization. Shown to whoever reads the configuration.
+    /// HTTP headers, such as Authorization. Visible to anyone who can read the configuration.
     #[prost(map = "string, string", tag = "2")]
     pub headers: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
 }
-/// Every alert is pushed to each of these Alertmanagers (POST /api/v2/alerts), which group and repeat themselves.
+/// Pushes every alert to each of these Alertmanagers (POST /api/v2/alerts), which handle grouping and repeat
+/// notifications themselves.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertmanagerReceiver {
-    /// Without /api/v2/alerts.
+    /// Base URLs, without /api/v2/alerts.
     #[prost(string, repeated, tag = "1")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Such as Authorization. Shown to everyone who reads the configuration.
+    /// HTTP headers, such as Authorization. Visible to anyone who can read the configuration.
     #[prost(map = "string, string", tag = "2")]
     pub headers: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -11617,62 +11699,63 @@ pub struct AlertmanagerReceiver {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EmailReceiver {
-    /// Name or address of the mail server. Required.
+    /// Hostname or IP address of the mail server. Required.
     #[prost(string, tag = "1")]
     pub host: ::prost::alloc::string::String,
-    /// 0 = 587; with security TLS 465, with NONE 25.
+    /// Default: 587, or 465 if security is TLS, or 25 if security is NONE.
     #[prost(uint32, tag = "2")]
     pub port: u32,
-    /// Unspecified = STARTTLS.
+    /// Default: STARTTLS.
     #[prost(enumeration = "EmailSecurity", tag = "3")]
     pub security: i32,
     /// Sender: an address, or "Name <address>". Required.
     #[prost(string, tag = "4")]
     pub from: ::prost::alloc::string::String,
-    /// 1 to 64 addresses.
+    /// 1 to 64 recipient addresses.
     #[prost(string, repeated, tag = "5")]
     pub to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Empty = no log-in.
+    /// If empty, no authentication is used.
     #[prost(string, tag = "6")]
     pub username: ::prost::alloc::string::String,
-    /// A file on the masters: passwords are not kept in the cluster.
+    /// Path to a password file on the masters. The password is not stored in the cluster.
     #[prost(string, tag = "7")]
     pub password_file: ::prost::alloc::string::String,
 }
-/// A program on the leading master; the webhook's payload is its input. Masters run only programs in the folder they were
-/// started with (--alert-programs), so that access to the API alone does not mean access to masters.
+/// Runs an executable on the leader with the webhook payload on standard input. Masters run only executables in their
+/// --alert-programs directory, so API access alone does not grant access to the masters' machines.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecReceiver {
-    /// The absolute path of a program, and its arguments.
+    /// The absolute path of the executable, followed by its arguments.
     #[prost(string, repeated, tag = "1")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// While an alert that matches `source` fires, alerts that match `target` and have the same `equal` labels are not told.
+/// While an alert that matches `source` is firing, notifications are suppressed for alerts that match `target` and have
+/// the same values for the `equal` labels.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertInhibition {
-    /// Matchers of the alerts that inhibit others, such as severity="critical". At least one.
+    /// Matchers for the inhibiting alerts, such as severity="critical". At least one is required.
     #[prost(string, repeated, tag = "1")]
     pub source: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Matchers of the alerts that are not sent meanwhile. At least one.
+    /// Matchers for the alerts to suppress. At least one is required.
     #[prost(string, repeated, tag = "2")]
     pub target: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of labels that must have the same value in both; empty = any two alerts that match.
+    /// Labels that must have the same value in both alerts. If empty, any pair of matching alerts qualifies.
     #[prost(string, repeated, tag = "3")]
     pub equal: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Alert {
-    /// Tell it from all others; alertname and severity are among them.
+    /// Labels that uniquely identify the alert, including alertname and severity.
     #[prost(map = "string, string", tag = "1")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Texts for people, with values filled in.
+    /// Human-readable details, with templates expanded.
     #[prost(map = "string, string", tag = "2")]
     pub annotations: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -11681,34 +11764,34 @@ pub struct Alert {
     /// Pending, firing or resolved.
     #[prost(enumeration = "AlertPhase", tag = "3")]
     pub phase: i32,
-    /// What the expression gave when it began to fire (before: when it began to hold).
+    /// The expression's value when the alert started firing or, while it is pending, when the expression became true.
     #[prost(string, tag = "4")]
     pub value: ::prost::alloc::string::String,
-    /// When its expression began to hold.
+    /// When the expression became true.
     #[prost(message, optional, tag = "5")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
-    /// When it began to fire; absent while it is pending.
+    /// When the alert started firing. Unset while it is pending.
     #[prost(message, optional, tag = "6")]
     pub fired_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// When it ended; absent until then.
+    /// When the alert resolved. Unset until then.
     #[prost(message, optional, tag = "7")]
     pub resolved_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Silences that keep it from being told.
+    /// Silences that suppress the alert.
     #[prost(string, repeated, tag = "8")]
     pub silenced_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of alerts that keep it from being told.
+    /// Names of the alerts that inhibit this one.
     #[prost(string, repeated, tag = "9")]
     pub inhibited_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Who is told of it.
+    /// Receivers that the alert is routed to.
     #[prost(string, repeated, tag = "10")]
     pub receivers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAlertsRequest {
-    /// Only alerts with labels that match all of these: severity="critical".
+    /// Lists only alerts whose labels satisfy all of these matchers, such as severity="critical".
     #[prost(string, repeated, tag = "1")]
     pub matchers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -11716,7 +11799,7 @@ pub struct ListAlertsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListAlertsResponse {
-    /// In the order of their labels.
+    /// Sorted by labels.
     #[prost(message, repeated, tag = "1")]
     pub alerts: ::prost::alloc::vec::Vec<Alert>,
 }
@@ -11728,10 +11811,10 @@ pub struct ListRulesRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListRulesResponse {
-    /// The user's rules and those of the default pack that are on.
+    /// User-defined rules and enabled default rules.
     #[prost(message, repeated, tag = "1")]
     pub rules: ::prost::alloc::vec::Vec<RuleStatus>,
-    /// What the leader knows of receivers.
+    /// Receiver status, as seen by the leader.
     #[prost(message, repeated, tag = "2")]
     pub receivers: ::prost::alloc::vec::Vec<ReceiverStatus>,
 }
@@ -11739,19 +11822,19 @@ pub struct ListRulesResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RuleStatus {
-    /// As it is evaluated.
+    /// The rule being evaluated.
     #[prost(message, optional, tag = "1")]
     pub rule: ::core::option::Option<AlertRule>,
-    /// It comes from the default pack.
+    /// Whether this is a default rule.
     #[prost(bool, tag = "2")]
     pub is_default: bool,
-    /// Number of its alerts that are pending.
+    /// Number of pending alerts.
     #[prost(uint32, tag = "3")]
     pub pending: u32,
-    /// Number of its alerts that fire.
+    /// Number of firing alerts.
     #[prost(uint32, tag = "4")]
     pub firing: u32,
-    /// Why it gives nothing; empty = it is well.
+    /// Why the rule produces no results. Empty if the rule is healthy.
     #[prost(string, tag = "5")]
     pub problem: ::prost::alloc::string::String,
 }
@@ -11765,19 +11848,19 @@ pub struct ReceiverStatus {
     /// webhook, alertmanager, email or exec.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// Since this master leads.
+    /// Notifications sent since this master became the leader.
     #[prost(uint64, tag = "3")]
     pub sent: u64,
-    /// Messages that could not be delivered, since this master leads.
+    /// Notifications that could not be delivered since this master became the leader.
     #[prost(uint64, tag = "4")]
     pub failed: u64,
-    /// Why the last try failed; empty = it did not.
+    /// Why the last attempt failed. Empty if it succeeded.
     #[prost(string, tag = "5")]
     pub problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetAlertConfigRequest {
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
@@ -11785,10 +11868,10 @@ pub struct GetAlertConfigRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetAlertConfigResponse {
-    /// As it was set; the default pack is not in it.
+    /// The stored configuration, without the default rules.
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<AlertConfig>,
-    /// For SetAlertConfig.
+    /// The etag to pass to SetAlertConfig.
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
 }
@@ -11796,17 +11879,17 @@ pub struct GetAlertConfigResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetAlertConfigRequest {
-    /// The whole new configuration. Required.
+    /// The complete new configuration. Required.
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<AlertConfig>,
-    /// ABORTED when the configuration has changed since; empty = whatever it is.
+    /// If set, the call fails with ABORTED if the configuration has changed since this etag was returned.
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
@@ -11814,7 +11897,7 @@ pub struct SetAlertConfigRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetAlertConfigResponse {
-    /// Of the new configuration.
+    /// The etag of the new configuration.
     #[prost(string, tag = "1")]
     pub etag: ::prost::alloc::string::String,
 }
@@ -11822,22 +11905,22 @@ pub struct SetAlertConfigResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Silence {
-    /// Chosen by the cluster.
+    /// Assigned by the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// severity="critical", team=~"web|db"; all have to hold.
+    /// Label matchers, such as severity="critical" or team=~"web|db". All must match.
     #[prost(string, repeated, tag = "2")]
     pub matchers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Absent = now.
+    /// Default: now.
     #[prost(message, optional, tag = "3")]
     pub starts_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// At most a year from now. Required, unless CreateSilenceRequest.lasts is given.
+    /// At most one year from now. Required unless CreateSilenceRequest.lasts is set.
     #[prost(message, optional, tag = "4")]
     pub ends_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Who and why, for people.
+    /// Who created the silence.
     #[prost(string, tag = "5")]
     pub author: ::prost::alloc::string::String,
-    /// Why, for people; at most 1,024 bytes.
+    /// The reason for the silence; at most 1,024 bytes.
     #[prost(string, tag = "6")]
     pub comment: ::prost::alloc::string::String,
 }
@@ -11845,14 +11928,14 @@ pub struct Silence {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateSilenceRequest {
-    /// Its id is chosen by the cluster. Required.
+    /// The silence to create. The cluster assigns its ID. Required.
     #[prost(message, optional, tag = "1")]
     pub silence: ::core::option::Option<Silence>,
-    /// Instead of silence.ends_at: this long from now.
+    /// Duration of the silence from now, as an alternative to silence.ends_at.
     #[prost(message, optional, tag = "2")]
     pub lasts: ::core::option::Option<::prost_types::Duration>,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
 }
@@ -11860,13 +11943,13 @@ pub struct CreateSilenceRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateSilenceResponse {
-    /// As created, with its id.
+    /// The created silence, including its ID.
     #[prost(message, optional, tag = "1")]
     pub silence: ::core::option::Option<Silence>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSilencesRequest {
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
@@ -11874,7 +11957,7 @@ pub struct ListSilencesRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListSilencesResponse {
-    /// Also those that have ended, for some days.
+    /// Includes silences that expired in the last few days.
     #[prost(message, repeated, tag = "1")]
     pub silences: ::prost::alloc::vec::Vec<Silence>,
 }
@@ -11882,11 +11965,11 @@ pub struct ListSilencesResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExpireSilenceRequest {
-    /// Id of the silence. Required.
+    /// ID of the silence. Required.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
 }
@@ -11894,7 +11977,7 @@ pub struct ExpireSilenceRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExpireSilenceResponse {
-    /// Ends now.
+    /// The silence, with its end time set to now.
     #[prost(message, optional, tag = "1")]
     pub silence: ::core::option::Option<Silence>,
 }
@@ -11902,7 +11985,7 @@ pub struct ExpireSilenceResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TestReceiverRequest {
-    /// Its name.
+    /// Name of the receiver.
     #[prost(string, tag = "1")]
     pub receiver: ::prost::alloc::string::String,
 }
@@ -11910,20 +11993,20 @@ pub struct TestReceiverRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TestReceiverResponse {
-    /// Empty = it took the message.
+    /// The delivery error. Empty if the receiver accepted the notification.
     #[prost(string, tag = "1")]
     pub problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum EmailSecurity {
-    /// STARTTLS.
+    /// Defaults to STARTTLS.
     Unspecified = 0,
-    /// The connection begins in plain text and changes to TLS before anything else is sent.
+    /// The connection starts in plaintext and is upgraded to TLS before any data is sent.
     Starttls = 1,
-    /// TLS from the beginning.
+    /// Implicit TLS.
     Tls = 2,
-    /// Without log-in only.
+    /// No encryption. Allowed only without authentication.
     None = 3,
 }
 impl EmailSecurity {
@@ -11954,11 +12037,11 @@ impl EmailSecurity {
 #[repr(i32)]
 pub enum AlertPhase {
     Unspecified = 0,
-    /// Its expression holds, but not for long enough yet.
+    /// The expression is true, but has not been true for long enough.
     Pending = 1,
-    /// Its expression has held for long enough; receivers are told.
+    /// The expression has been true for long enough, and receivers are notified.
     Firing = 2,
-    /// Over; kept for a while, and until everybody knows.
+    /// The alert has resolved. It is retained for a while, and at least until all receivers have been notified.
     Resolved = 3,
 }
 impl AlertPhase {
@@ -11996,7 +12079,7 @@ pub mod alert_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Alerts: rules over what masters measure, what fires, and who is told.
+    /// Manages alert rules, which are evaluated against the masters' metrics, along with alerts and notifications.
     #[derive(Debug, Clone)]
     pub struct AlertServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12066,7 +12149,7 @@ pub mod alert_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Alerts that are pending, firing, or were resolved lately.
+        /// Lists pending, firing and recently resolved alerts.
         pub async fn list_alerts(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAlertsRequest>,
@@ -12076,7 +12159,7 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListAlerts", request.into_request()).await
         }
-        /// All rules in force, those of the default pack included, and what is wrong with them. Answered by the leader.
+        /// Lists all active rules, including the default rules, with any evaluation problems. Served by the leader.
         pub async fn list_rules(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRulesRequest>,
@@ -12086,7 +12169,7 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListRules", request.into_request()).await
         }
-        /// Rules, routes, receivers and inhibition as they were set.
+        /// Returns the configured rules, routes, receivers and inhibitions.
         pub async fn get_alert_config(
             &mut self,
             request: impl tonic::IntoRequest<super::GetAlertConfigRequest>,
@@ -12096,7 +12179,8 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/GetAlertConfig", request.into_request()).await
         }
-        /// Replaces them as a whole. INVALID_ARGUMENT names every field that is wrong; an expression with line and column.
+        /// Replaces the entire alert configuration. INVALID_ARGUMENT lists every invalid field, with the line and column for
+        /// errors in expressions.
         pub async fn set_alert_config(
             &mut self,
             request: impl tonic::IntoRequest<super::SetAlertConfigRequest>,
@@ -12106,7 +12190,7 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/SetAlertConfig", request.into_request()).await
         }
-        /// Nobody is told of alerts that match, for a while. They go on being evaluated and listed.
+        /// Temporarily suppresses notifications for matching alerts. The alerts are still evaluated and listed.
         pub async fn create_silence(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSilenceRequest>,
@@ -12116,7 +12200,7 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/CreateSilence", request.into_request()).await
         }
-        /// Silences, those that are over included for some days.
+        /// Lists silences, including those that expired in the last few days.
         pub async fn list_silences(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSilencesRequest>,
@@ -12126,7 +12210,7 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListSilences", request.into_request()).await
         }
-        /// Ends a silence now. NOT_FOUND when there is none.
+        /// Expires a silence immediately. Fails with NOT_FOUND if it does not exist.
         pub async fn expire_silence(
             &mut self,
             request: impl tonic::IntoRequest<super::ExpireSilenceRequest>,
@@ -12136,7 +12220,7 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ExpireSilence", request.into_request()).await
         }
-        /// Tells a receiver of a made-up alert, now and once, and answers how that went. Answered by the leader.
+        /// Sends a test alert to a receiver, without retries, and returns the result. Served by the leader.
         pub async fn test_receiver(
             &mut self,
             request: impl tonic::IntoRequest<super::TestReceiverRequest>,
@@ -12161,7 +12245,7 @@ pub mod alert_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AlertServiceServer.
     #[async_trait]
     pub trait AlertService: std::marker::Send + std::marker::Sync + 'static {
-        /// Alerts that are pending, firing, or were resolved lately.
+        /// Lists pending, firing and recently resolved alerts.
         async fn list_alerts(
             &self,
             request: tonic::Request<super::ListAlertsRequest>,
@@ -12169,7 +12253,7 @@ pub mod alert_service_server {
             tonic::Response<super::ListAlertsResponse>,
             tonic::Status,
         >;
-        /// All rules in force, those of the default pack included, and what is wrong with them. Answered by the leader.
+        /// Lists all active rules, including the default rules, with any evaluation problems. Served by the leader.
         async fn list_rules(
             &self,
             request: tonic::Request<super::ListRulesRequest>,
@@ -12177,7 +12261,7 @@ pub mod alert_service_server {
             tonic::Response<super::ListRulesResponse>,
             tonic::Status,
         >;
-        /// Rules, routes, receivers and inhibition as they were set.
+        /// Returns the configured rules, routes, receivers and inhibitions.
         async fn get_alert_config(
             &self,
             request: tonic::Request<super::GetAlertConfigRequest>,
@@ -12185,7 +12269,8 @@ pub mod alert_service_server {
             tonic::Response<super::GetAlertConfigResponse>,
             tonic::Status,
         >;
-        /// Replaces them as a whole. INVALID_ARGUMENT names every field that is wrong; an expression with line and column.
+        /// Replaces the entire alert configuration. INVALID_ARGUMENT lists every invalid field, with the line and column for
+        /// errors in expressions.
         async fn set_alert_config(
             &self,
             request: tonic::Request<super::SetAlertConfigRequest>,
@@ -12193,7 +12278,7 @@ pub mod alert_service_server {
             tonic::Response<super::SetAlertConfigResponse>,
             tonic::Status,
         >;
-        /// Nobody is told of alerts that match, for a while. They go on being evaluated and listed.
+        /// Temporarily suppresses notifications for matching alerts. The alerts are still evaluated and listed.
         async fn create_silence(
             &self,
             request: tonic::Request<super::CreateSilenceRequest>,
@@ -12201,7 +12286,7 @@ pub mod alert_service_server {
             tonic::Response<super::CreateSilenceResponse>,
             tonic::Status,
         >;
-        /// Silences, those that are over included for some days.
+        /// Lists silences, including those that expired in the last few days.
         async fn list_silences(
             &self,
             request: tonic::Request<super::ListSilencesRequest>,
@@ -12209,7 +12294,7 @@ pub mod alert_service_server {
             tonic::Response<super::ListSilencesResponse>,
             tonic::Status,
         >;
-        /// Ends a silence now. NOT_FOUND when there is none.
+        /// Expires a silence immediately. Fails with NOT_FOUND if it does not exist.
         async fn expire_silence(
             &self,
             request: tonic::Request<super::ExpireSilenceRequest>,
@@ -12217,7 +12302,7 @@ pub mod alert_service_server {
             tonic::Response<super::ExpireSilenceResponse>,
             tonic::Status,
         >;
-        /// Tells a receiver of a made-up alert, now and once, and answers how that went. Answered by the leader.
+        /// Sends a test alert to a receiver, without retries, and returns the result. Served by the leader.
         async fn test_receiver(
             &self,
             request: tonic::Request<super::TestReceiverRequest>,
@@ -12226,7 +12311,7 @@ pub mod alert_service_server {
             tonic::Status,
         >;
     }
-    /// Alerts: rules over what masters measure, what fires, and who is told.
+    /// Manages alert rules, which are evaluated against the masters' metrics, along with alerts and notifications.
     #[derive(Debug)]
     pub struct AlertServiceServer<T> {
         inner: Arc<T>,
@@ -12375,7 +12460,7 @@ pub mod alert_service_server {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SaveBackupRequest {
-    /// With CONSISTENCY_STALE also a master without a quorum answers.
+    /// With CONSISTENCY_STALE, the master responds even without a quorum.
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
@@ -12383,7 +12468,7 @@ pub struct SaveBackupRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SaveBackupResponse {
-    /// The next bytes of the file.
+    /// The next chunk of the file.
     #[prost(bytes = "bytes", tag = "1")]
     pub content: ::prost::bytes::Bytes,
 }
@@ -12391,10 +12476,10 @@ pub struct SaveBackupResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetBackupKeyRequest {
-    /// The salt in the header of the file: 64 hexadecimal digits.
+    /// The salt from the file header: 64 hexadecimal digits.
     #[prost(string, tag = "1")]
     pub salt: ::prost::alloc::string::String,
-    /// The id of the cluster key in the header of the file; the masters may have replaced this key since.
+    /// The cluster key ID from the file header. The key may have been rotated since then.
     #[prost(string, tag = "2")]
     pub cluster_key: ::prost::alloc::string::String,
 }
@@ -12408,7 +12493,7 @@ pub struct GetBackupKeyResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListBackupsRequest {
-    /// With CONSISTENCY_STALE the asked master answers for itself.
+    /// With CONSISTENCY_STALE, the master that receives the request lists its own backups.
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
@@ -12416,31 +12501,31 @@ pub struct ListBackupsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListBackupsResponse {
-    /// Newest first.
+    /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<Backup>,
-    /// The master that answers.
+    /// The responding master.
     #[prost(string, tag = "2")]
     pub master: ::prost::alloc::string::String,
-    /// Its folder, or s3://BUCKET/PREFIX; empty = it makes no backups by schedule.
+    /// The master's backup directory, or s3://BUCKET/PREFIX. Empty if scheduled backups are disabled.
     #[prost(string, tag = "3")]
     pub folder: ::prost::alloc::string::String,
-    /// Why the last backup by schedule failed; empty = it did not.
+    /// Why the last scheduled backup failed. Empty if it did not fail.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
-    /// The last test whether the newest backup can be restored. Absent until this master, as the leader, has made one.
+    /// The most recent restore test. Unset until this master has run one as the leader.
     #[prost(message, optional, tag = "5")]
     pub restore_test: ::core::option::Option<RestoreTest>,
 }
-/// A test whether the newest backup can be restored.
+/// The result of testing whether the latest backup can be restored.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreTest {
-    /// When it ended.
+    /// When the test finished.
     #[prost(message, optional, tag = "1")]
     pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Why it cannot be restored; empty = it can.
+    /// Why the backup cannot be restored. Empty if the test passed.
     #[prost(string, tag = "2")]
     pub problem: ::prost::alloc::string::String,
 }
@@ -12449,25 +12534,25 @@ pub struct RestoreTest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Backup {
-    /// Its name in the folder.
+    /// The file name within the backup directory.
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
-    /// When it was begun.
+    /// When the backup started.
     #[prost(message, optional, tag = "2")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Of the file.
+    /// Size of the file.
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
-    /// Revision of the state in it.
+    /// Revision of the state in the backup.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
-    /// The master that wrote it.
+    /// The master that wrote the backup.
     #[prost(string, tag = "5")]
     pub master: ::prost::alloc::string::String,
-    /// The cluster whose state it has.
+    /// ID of the cluster that was backed up.
     #[prost(string, tag = "6")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// Written by schedule. Only such files are deleted by the masters.
+    /// Whether this is a scheduled backup. The masters delete only scheduled backups.
     #[prost(bool, tag = "7")]
     pub scheduled: bool,
 }
@@ -12479,10 +12564,10 @@ pub struct GetRecoveryRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetRecoveryResponse {
-    /// When the restored backup was made; absent = no recovery is open.
+    /// When the restored backup was taken. Unset if no recovery is in progress.
     #[prost(message, optional, tag = "1")]
     pub backup_created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The differences. Instances that run as recorded are not listed.
+    /// The differences. Instances that match the restored state are not listed.
     #[prost(message, repeated, tag = "2")]
     pub findings: ::prost::alloc::vec::Vec<RecoveryFinding>,
 }
@@ -12490,7 +12575,7 @@ pub struct GetRecoveryResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FinishRecoveryRequest {
-    /// Also if findings with needs_discard are left.
+    /// Finish even if some findings have needs_discard set.
     #[prost(bool, tag = "1")]
     pub discard: bool,
 }
@@ -12498,29 +12583,29 @@ pub struct FinishRecoveryRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FinishRecoveryResponse {
-    /// What was done; empty = no recovery was open, or nothing differed.
+    /// The actions taken. Empty if no recovery was in progress or there were no differences.
     #[prost(message, repeated, tag = "1")]
     pub findings: ::prost::alloc::vec::Vec<RecoveryFinding>,
 }
-/// A difference between the restored state and what runs.
+/// A difference between the restored state and what is running.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoveryFinding {
-    /// Name of the instance, such as shop_web.2; empty for a node.
+    /// Name of the instance, such as shop_web.2. Empty if the finding is about a node.
     #[prost(string, tag = "1")]
     pub instance_name: ::prost::alloc::string::String,
-    /// Its id; empty for a node.
+    /// ID of the instance. Empty if the finding is about a node.
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
     /// Name of the node.
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
-    /// What FinishRecovery does.
+    /// The action that FinishRecovery takes.
     #[prost(enumeration = "RecoveryAction", tag = "4")]
     pub action: i32,
-    /// Why, and what else you can do; empty = there is nothing to add.
+    /// The reason for the action, and any alternatives. May be empty.
     #[prost(string, tag = "5")]
     pub reason: ::prost::alloc::string::String,
-    /// FinishRecovery refuses to go on with this finding unless discard is set.
+    /// This finding causes FinishRecovery to fail unless discard is set.
     #[prost(bool, tag = "6")]
     pub needs_discard: bool,
 }
@@ -12532,9 +12617,9 @@ pub enum RecoveryAction {
     Adopt = 1,
     /// The running instance is stopped and removed.
     Remove = 2,
-    /// The recorded instance runs nowhere and is started again.
+    /// The recorded instance is not running anywhere and is started again.
     Start = 3,
-    /// The node has not connected, so nothing is known of its instances.
+    /// The node has not connected, so the state of its instances is unknown.
     GiveUp = 4,
 }
 impl RecoveryAction {
@@ -12574,10 +12659,11 @@ pub mod backup_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Backups of the replicated state: services, nodes, configs, secrets, users and everything else that the masters store.
-    /// Volumes of containers are not part of it.
+    /// Manages backups of the replicated state: services, nodes, configs, secrets, users and everything else that the
+    /// masters store. Container volumes are not included.
     ///
-    /// After a backup was restored, a recovery is open: the masters start, stop and move nothing until FinishRecovery.
+    /// After a backup is restored, the cluster is in recovery: the masters do not start, stop or move anything until
+    /// FinishRecovery is called.
     #[derive(Debug, Clone)]
     pub struct BackupServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12647,7 +12733,7 @@ pub mod backup_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Sends the content of a backup file. It is complete if its checksum is right: skein backup verify FILE.
+        /// Streams a backup file. The file is complete if its checksum is valid; check it with skein backup verify FILE.
         pub async fn save_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::SaveBackupRequest>,
@@ -12672,7 +12758,8 @@ pub mod backup_service_client {
                 .insert(GrpcMethod::new("skein.v1.BackupService", "SaveBackup"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the key of one backup file, which opens no other one. FAILED_PRECONDITION in a cluster without a cluster key.
+        /// Returns the key for one backup file. The key cannot decrypt any other backup. Fails with FAILED_PRECONDITION if the
+        /// cluster has no cluster key.
         pub async fn get_backup_key(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBackupKeyRequest>,
@@ -12682,7 +12769,8 @@ pub mod backup_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetBackupKey", request.into_request()).await
         }
-        /// The backups in the folder or bucket of the leader, or with CONSISTENCY_STALE in that of the asked master; newest first.
+        /// Lists the backups in the leader's directory or bucket, latest first. With CONSISTENCY_STALE, the master that
+        /// receives the request lists its own backups.
         pub async fn list_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBackupsRequest>,
@@ -12692,7 +12780,7 @@ pub mod backup_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.BackupService/ListBackups", request.into_request()).await
         }
-        /// Compares what runs on the nodes with the restored state, and says what FinishRecovery would do.
+        /// Compares what is running on the nodes with the restored state, and reports what FinishRecovery would do.
         pub async fn get_recovery(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRecoveryRequest>,
@@ -12702,8 +12790,9 @@ pub mod backup_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetRecovery", request.into_request()).await
         }
-        /// Adopts what runs, and ends the recovery. Changes nothing when none is open. FAILED_PRECONDITION if a container would be
-        /// lost, unless discard is set. UNAVAILABLE while nodes that are up have not connected to a new leader.
+        /// Adopts running containers and finishes the recovery. Has no effect if no recovery is in progress. Fails with
+        /// FAILED_PRECONDITION if a container would be lost, unless discard is set, and with UNAVAILABLE until all nodes that
+        /// are up have connected to a new leader.
         pub async fn finish_recovery(
             &mut self,
             request: impl tonic::IntoRequest<super::FinishRecoveryRequest>,
@@ -12734,12 +12823,13 @@ pub mod backup_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends the content of a backup file. It is complete if its checksum is right: skein backup verify FILE.
+        /// Streams a backup file. The file is complete if its checksum is valid; check it with skein backup verify FILE.
         async fn save_backup(
             &self,
             request: tonic::Request<super::SaveBackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::SaveBackupStream>, tonic::Status>;
-        /// Returns the key of one backup file, which opens no other one. FAILED_PRECONDITION in a cluster without a cluster key.
+        /// Returns the key for one backup file. The key cannot decrypt any other backup. Fails with FAILED_PRECONDITION if the
+        /// cluster has no cluster key.
         async fn get_backup_key(
             &self,
             request: tonic::Request<super::GetBackupKeyRequest>,
@@ -12747,7 +12837,8 @@ pub mod backup_service_server {
             tonic::Response<super::GetBackupKeyResponse>,
             tonic::Status,
         >;
-        /// The backups in the folder or bucket of the leader, or with CONSISTENCY_STALE in that of the asked master; newest first.
+        /// Lists the backups in the leader's directory or bucket, latest first. With CONSISTENCY_STALE, the master that
+        /// receives the request lists its own backups.
         async fn list_backups(
             &self,
             request: tonic::Request<super::ListBackupsRequest>,
@@ -12755,7 +12846,7 @@ pub mod backup_service_server {
             tonic::Response<super::ListBackupsResponse>,
             tonic::Status,
         >;
-        /// Compares what runs on the nodes with the restored state, and says what FinishRecovery would do.
+        /// Compares what is running on the nodes with the restored state, and reports what FinishRecovery would do.
         async fn get_recovery(
             &self,
             request: tonic::Request<super::GetRecoveryRequest>,
@@ -12763,8 +12854,9 @@ pub mod backup_service_server {
             tonic::Response<super::GetRecoveryResponse>,
             tonic::Status,
         >;
-        /// Adopts what runs, and ends the recovery. Changes nothing when none is open. FAILED_PRECONDITION if a container would be
-        /// lost, unless discard is set. UNAVAILABLE while nodes that are up have not connected to a new leader.
+        /// Adopts running containers and finishes the recovery. Has no effect if no recovery is in progress. Fails with
+        /// FAILED_PRECONDITION if a container would be lost, unless discard is set, and with UNAVAILABLE until all nodes that
+        /// are up have connected to a new leader.
         async fn finish_recovery(
             &self,
             request: tonic::Request<super::FinishRecoveryRequest>,
@@ -12773,10 +12865,11 @@ pub mod backup_service_server {
             tonic::Status,
         >;
     }
-    /// Backups of the replicated state: services, nodes, configs, secrets, users and everything else that the masters store.
-    /// Volumes of containers are not part of it.
+    /// Manages backups of the replicated state: services, nodes, configs, secrets, users and everything else that the
+    /// masters store. Container volumes are not included.
     ///
-    /// After a backup was restored, a recovery is open: the masters start, stop and move nothing until FinishRecovery.
+    /// After a backup is restored, the cluster is in recovery: the masters do not start, stop or move anything until
+    /// FinishRecovery is called.
     #[derive(Debug)]
     pub struct BackupServiceServer<T> {
         inner: Arc<T>,
@@ -12965,14 +13058,14 @@ pub struct ReplaceClusterKeyRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplaceClusterKeyResponse {
-    /// Identifies the cluster from now on. Clients that know the former pin follow by themselves.
+    /// The cluster's new pin. Clients that have the previous pin update it automatically.
     #[prost(string, tag = "1")]
     pub cluster_pin: ::prost::alloc::string::String,
-    /// Files with the former key that operators gave to masters.
+    /// Operator-provided key files that still contain the old key.
     #[prost(message, repeated, tag = "2")]
     pub outdated_files: ::prost::alloc::vec::Vec<OutdatedKeyFile>,
 }
-/// A file that its master does not write. The master has the new key in its data folder.
+/// A key file that the master does not write to. The master stores the new key in its data directory instead.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -12980,10 +13073,10 @@ pub struct OutdatedKeyFile {
     /// Name of the master.
     #[prost(string, tag = "1")]
     pub master: ::prost::alloc::string::String,
-    /// The file with the former key.
+    /// The file that contains the old key.
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// The file with the new one.
+    /// The file that contains the new key.
     #[prost(string, tag = "3")]
     pub new_path: ::prost::alloc::string::String,
 }
@@ -12991,7 +13084,7 @@ pub struct OutdatedKeyFile {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StoreClusterKeyRequest {
-    /// The content of a file cluster.key.
+    /// The contents of a cluster.key file.
     #[prost(string, tag = "1")]
     pub cluster_key: ::prost::alloc::string::String,
 }
@@ -12999,7 +13092,7 @@ pub struct StoreClusterKeyRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StoreClusterKeyResponse {
-    /// Set if an operator gave the present key to this master in a file.
+    /// Set if this master reads the current key from an operator-provided file.
     #[prost(message, optional, tag = "1")]
     pub outdated_file: ::core::option::Option<OutdatedKeyFile>,
 }
@@ -13007,7 +13100,7 @@ pub struct StoreClusterKeyResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LockMastersRequest {
-    /// Unlocks the key files for good instead.
+    /// Permanently unlock the key files instead of locking them.
     #[prost(bool, tag = "1")]
     pub off: bool,
 }
@@ -13015,7 +13108,7 @@ pub struct LockMastersRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LockMastersResponse {
-    /// sku_...; the only answer that contains it. Empty with `off`.
+    /// The unlock key (sku_...), which appears only in this response. Empty if `off` is set.
     #[prost(string, tag = "1")]
     pub unlock_key: ::prost::alloc::string::String,
 }
@@ -13023,7 +13116,7 @@ pub struct LockMastersResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UnlockMasterRequest {
-    /// sku_...
+    /// The unlock key (sku_...).
     #[prost(string, tag = "1")]
     pub unlock_key: ::prost::alloc::string::String,
 }
@@ -13042,7 +13135,7 @@ pub mod cluster_key_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The cluster key, which all masters hold: replaces it, and locks it on their disks.
+    /// Rotates the cluster key that all masters share, and locks it on their disks.
     #[derive(Debug, Clone)]
     pub struct ClusterKeyServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -13112,8 +13205,8 @@ pub mod cluster_key_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Replaces the cluster key while everything runs. FAILED_PRECONDITION, and nothing is changed, while a master does not
-        /// answer.
+        /// Rotates the cluster key without downtime. If any master is unreachable, fails with FAILED_PRECONDITION and changes
+        /// nothing.
         pub async fn replace_cluster_key(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceClusterKeyRequest>,
@@ -13123,7 +13216,7 @@ pub mod cluster_key_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/ReplaceClusterKey", request.into_request()).await
         }
-        /// Gives a master the key that may replace the present one. Answered when the key is on its disk.
+        /// Sends a master the key that may replace the current one. Returns once the key is on disk.
         pub async fn store_cluster_key(
             &mut self,
             request: impl tonic::IntoRequest<super::StoreClusterKeyRequest>,
@@ -13133,7 +13226,8 @@ pub mod cluster_key_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/StoreClusterKey", request.into_request()).await
         }
-        /// Locks the key files of all masters with a new unlock key. Masters that start from now on wait for UnlockMaster.
+        /// Locks the key files of all masters with a new unlock key. From then on, a master that starts waits for
+        /// UnlockMaster.
         pub async fn lock_masters(
             &mut self,
             request: impl tonic::IntoRequest<super::LockMastersRequest>,
@@ -13143,8 +13237,8 @@ pub mod cluster_key_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/LockMasters", request.into_request()).await
         }
-        /// Starts a locked master, which answers no other call, and this one only on its own socket. FAILED_PRECONDITION on a
-        /// master that runs.
+        /// Unlocks a master. A locked master accepts only this call, and only on its local socket. Fails with
+        /// FAILED_PRECONDITION if the master is already running.
         pub async fn unlock_master(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockMasterRequest>,
@@ -13169,8 +13263,8 @@ pub mod cluster_key_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterKeyServiceServer.
     #[async_trait]
     pub trait ClusterKeyService: std::marker::Send + std::marker::Sync + 'static {
-        /// Replaces the cluster key while everything runs. FAILED_PRECONDITION, and nothing is changed, while a master does not
-        /// answer.
+        /// Rotates the cluster key without downtime. If any master is unreachable, fails with FAILED_PRECONDITION and changes
+        /// nothing.
         async fn replace_cluster_key(
             &self,
             request: tonic::Request<super::ReplaceClusterKeyRequest>,
@@ -13178,7 +13272,7 @@ pub mod cluster_key_service_server {
             tonic::Response<super::ReplaceClusterKeyResponse>,
             tonic::Status,
         >;
-        /// Gives a master the key that may replace the present one. Answered when the key is on its disk.
+        /// Sends a master the key that may replace the current one. Returns once the key is on disk.
         async fn store_cluster_key(
             &self,
             request: tonic::Request<super::StoreClusterKeyRequest>,
@@ -13186,7 +13280,8 @@ pub mod cluster_key_service_server {
             tonic::Response<super::StoreClusterKeyResponse>,
             tonic::Status,
         >;
-        /// Locks the key files of all masters with a new unlock key. Masters that start from now on wait for UnlockMaster.
+        /// Locks the key files of all masters with a new unlock key. From then on, a master that starts waits for
+        /// UnlockMaster.
         async fn lock_masters(
             &self,
             request: tonic::Request<super::LockMastersRequest>,
@@ -13194,8 +13289,8 @@ pub mod cluster_key_service_server {
             tonic::Response<super::LockMastersResponse>,
             tonic::Status,
         >;
-        /// Starts a locked master, which answers no other call, and this one only on its own socket. FAILED_PRECONDITION on a
-        /// master that runs.
+        /// Unlocks a master. A locked master accepts only this call, and only on its local socket. Fails with
+        /// FAILED_PRECONDITION if the master is already running.
         async fn unlock_master(
             &self,
             request: tonic::Request<super::UnlockMasterRequest>,
@@ -13204,7 +13299,7 @@ pub mod cluster_key_service_server {
             tonic::Status,
         >;
     }
-    /// The cluster key, which all masters hold: replaces it, and locks it on their disks.
+    /// Rotates the cluster key that all masters share, and locks it on their disks.
     #[derive(Debug)]
     pub struct ClusterKeyServiceServer<T> {
         inner: Arc<T>,
@@ -13343,22 +13438,22 @@ pub mod cluster_key_service_server {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Config {
-    /// Chosen by the cluster.
+    /// Assigned by the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// As created; only GetConfig fills in the content.
+    /// The spec that the config was created with. Only GetConfig includes the content.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ConfigSpec>,
-    /// Of the content.
+    /// Size of the content.
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
-    /// By the proposing master's clock.
+    /// Creation time, by the proposing master's clock.
     #[prost(message, optional, tag = "4")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Revision that created it.
+    /// The revision at which the object was created.
     #[prost(uint64, tag = "5")]
     pub created_revision: u64,
-    /// Who names it, for people; only from GetConfig.
+    /// Human-readable names of the services that reference the config. Set only by GetConfig.
     #[prost(string, repeated, tag = "6")]
     pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -13369,7 +13464,7 @@ pub struct ConfigSpec {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 64 characters.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Free labels of the config.
+    /// User-defined labels.
     #[prost(map = "string, string", tag = "2")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -13386,11 +13481,11 @@ pub struct CreateConfigRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<ConfigSpec>,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
@@ -13398,16 +13493,16 @@ pub struct CreateConfigRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateConfigResponse {
-    /// Without its content.
+    /// The config, without its content.
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<Config>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetConfigRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub config: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -13415,19 +13510,19 @@ pub struct GetConfigRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetConfigResponse {
-    /// With its content and its users.
+    /// The config, including its content and the services that use it.
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<Config>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListConfigsRequest {
-    /// At most this many; 0 = 100, more than 1,000 = 1,000.
+    /// Maximum number of results per page. The default is 100, and values above 1,000 are treated as 1,000.
     #[prost(uint32, tag = "1")]
     pub page_size: u32,
-    /// next_page_token of the page before.
+    /// The next_page_token from the previous page.
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
@@ -13435,7 +13530,7 @@ pub struct ListConfigsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListConfigsResponse {
-    /// Without their contents.
+    /// The configs, without their contents.
     #[prost(message, repeated, tag = "1")]
     pub configs: ::prost::alloc::vec::Vec<Config>,
     /// Empty on the last page.
@@ -13446,14 +13541,14 @@ pub struct ListConfigsResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteConfigRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub config: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
@@ -13472,8 +13567,8 @@ pub mod config_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Configs: files that services mount (ContainerSpec.configs), delivered to the nodes that run them. Their content never
-    /// changes: another content is another config, under another name.
+    /// Manages configs: files that services mount (ContainerSpec.configs) and that are delivered to the nodes that run those
+    /// services. Configs are immutable; to change the content, create a config with a different name.
     #[derive(Debug, Clone)]
     pub struct ConfigServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -13543,7 +13638,7 @@ pub mod config_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// ALREADY_EXISTS when the name is taken, whatever its content.
+        /// Creates a config. Fails with ALREADY_EXISTS if the name is taken, even if the content is the same.
         pub async fn create_config(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateConfigRequest>,
@@ -13553,7 +13648,7 @@ pub mod config_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/CreateConfig", request.into_request()).await
         }
-        /// One config by id or name, with its content. NOT_FOUND when there is none.
+        /// Returns a config, including its content, by ID or name. Fails with NOT_FOUND if it does not exist.
         pub async fn get_config(
             &mut self,
             request: impl tonic::IntoRequest<super::GetConfigRequest>,
@@ -13563,7 +13658,7 @@ pub mod config_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/GetConfig", request.into_request()).await
         }
-        /// Configs in order of id, without their contents.
+        /// Lists configs without their contents, sorted by ID.
         pub async fn list_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::ListConfigsRequest>,
@@ -13573,8 +13668,8 @@ pub mod config_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/ListConfigs", request.into_request()).await
         }
-        /// FAILED_PRECONDITION while a service names it, now or in a generation that is kept to go back to; the users are
-        /// named.
+        /// Deletes a config. Fails with FAILED_PRECONDITION if a service references it in its current spec or in a generation
+        /// retained for rollback. The error lists those services.
         pub async fn delete_config(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteConfigRequest>,
@@ -13599,7 +13694,7 @@ pub mod config_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ConfigServiceServer.
     #[async_trait]
     pub trait ConfigService: std::marker::Send + std::marker::Sync + 'static {
-        /// ALREADY_EXISTS when the name is taken, whatever its content.
+        /// Creates a config. Fails with ALREADY_EXISTS if the name is taken, even if the content is the same.
         async fn create_config(
             &self,
             request: tonic::Request<super::CreateConfigRequest>,
@@ -13607,7 +13702,7 @@ pub mod config_service_server {
             tonic::Response<super::CreateConfigResponse>,
             tonic::Status,
         >;
-        /// One config by id or name, with its content. NOT_FOUND when there is none.
+        /// Returns a config, including its content, by ID or name. Fails with NOT_FOUND if it does not exist.
         async fn get_config(
             &self,
             request: tonic::Request<super::GetConfigRequest>,
@@ -13615,7 +13710,7 @@ pub mod config_service_server {
             tonic::Response<super::GetConfigResponse>,
             tonic::Status,
         >;
-        /// Configs in order of id, without their contents.
+        /// Lists configs without their contents, sorted by ID.
         async fn list_configs(
             &self,
             request: tonic::Request<super::ListConfigsRequest>,
@@ -13623,8 +13718,8 @@ pub mod config_service_server {
             tonic::Response<super::ListConfigsResponse>,
             tonic::Status,
         >;
-        /// FAILED_PRECONDITION while a service names it, now or in a generation that is kept to go back to; the users are
-        /// named.
+        /// Deletes a config. Fails with FAILED_PRECONDITION if a service references it in its current spec or in a generation
+        /// retained for rollback. The error lists those services.
         async fn delete_config(
             &self,
             request: tonic::Request<super::DeleteConfigRequest>,
@@ -13633,8 +13728,8 @@ pub mod config_service_server {
             tonic::Status,
         >;
     }
-    /// Configs: files that services mount (ContainerSpec.configs), delivered to the nodes that run them. Their content never
-    /// changes: another content is another config, under another name.
+    /// Manages configs: files that services mount (ContainerSpec.configs) and that are delivered to the nodes that run those
+    /// services. Configs are immutable; to change the content, create a config with a different name.
     #[derive(Debug)]
     pub struct ConfigServiceServer<T> {
         inner: Arc<T>,
@@ -13769,35 +13864,35 @@ pub mod config_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// One thing that happened.
+/// A cluster event.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
-    /// Position among all events of the cluster, from 1.
+    /// Position among all of the cluster's events, starting at 1.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// Revision that it happened with; several events can have the same.
+    /// The revision at which the event occurred. Several events can share a revision.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// By the clock of the master that proposed the change.
+    /// When the event occurred, by the clock of the master that proposed the change.
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
     /// Information or warning.
     #[prost(enumeration = "Severity", tag = "4")]
     pub severity: i32,
-    /// Stable name of the kind: NodeDown, InstanceRestarted.
+    /// A stable identifier for the type of event, such as NodeDown or InstanceRestarted.
     #[prost(string, tag = "5")]
     pub reason: ::prost::alloc::string::String,
-    /// What it is about.
+    /// The object that the event is about.
     #[prost(message, optional, tag = "6")]
     pub subject: ::core::option::Option<Subject>,
-    /// A sentence for a person.
+    /// A human-readable description.
     #[prost(string, tag = "7")]
     pub message: ::prost::alloc::string::String,
-    /// Who caused it.
+    /// Who caused the event.
     #[prost(string, tag = "8")]
     pub actor: ::prost::alloc::string::String,
 }
-/// What an event is about; the name is as it was then.
+/// The object that an event is about, with its name at the time of the event.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -13805,28 +13900,28 @@ pub struct Subject {
     /// cluster, service, instance or node.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// Id of the object; empty for the cluster.
+    /// ID of the object; empty for the cluster.
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
     /// Name of the object, such as web, web.3 or n1; empty for the cluster.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// Of an instance.
+    /// For an instance, the ID of its service.
     #[prost(string, tag = "4")]
     pub service_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListEventsRequest {
-    /// Only about this object (id or name): a service also means its instances. Empty = all.
+    /// If set, lists only events about this object (ID or name). A service includes its instances.
     #[prost(string, tag = "1")]
     pub subject: ::prost::alloc::string::String,
-    /// At most this many; 0 = 100, more than 1,000 = 1,000.
+    /// Maximum number of results per page. The default is 100, and values above 1,000 are treated as 1,000.
     #[prost(uint32, tag = "2")]
     pub page_size: u32,
-    /// next_page_token of the page before.
+    /// The next_page_token from the previous page.
     #[prost(string, tag = "3")]
     pub page_token: ::prost::alloc::string::String,
-    /// Linearizable when absent.
+    /// Default: linearizable.
     #[prost(enumeration = "Consistency", tag = "4")]
     pub consistency: i32,
 }
@@ -13834,13 +13929,13 @@ pub struct ListEventsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListEventsResponse {
-    /// The newest first.
+    /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<Event>,
     /// Empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
-    /// The list is as of this revision. WatchEvents with after_revision goes on from here without a gap.
+    /// The revision that the list reflects. Pass it to WatchEvents as after_revision to continue without a gap.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
@@ -13848,7 +13943,7 @@ pub struct ListEventsResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchEventsRequest {
-    /// Resume after this revision; 0 = from now on.
+    /// Resume after this revision; 0 streams only new events.
     #[prost(uint64, tag = "1")]
     pub after_revision: u64,
     /// As in ListEvents.
@@ -13869,34 +13964,34 @@ pub mod watch_events_response {
         /// First message of a watch without after_revision.
         #[prost(message, tag = "1")]
         Synced(super::Synced),
-        /// What happened.
+        /// New events.
         #[prost(message, tag = "2")]
         Events(super::EventBatch),
-        /// Nothing that concerns the watch happened up to here.
+        /// No relevant changes occurred up to this revision.
         #[prost(message, tag = "3")]
         Bookmark(super::Bookmark),
     }
 }
-/// All events of one revision.
+/// All events from one revision.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EventBatch {
-    /// Resume after this one.
+    /// Pass this revision as after_revision to resume the watch.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// In the order in which they happened.
+    /// In the order in which they occurred.
     #[prost(message, repeated, tag = "2")]
     pub events: ::prost::alloc::vec::Vec<Event>,
 }
-/// How much an event matters.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Severity {
     Unspecified = 0,
-    /// In the normal course of things.
+    /// Normal operation.
     Info = 1,
-    /// Something failed, or needs a person.
+    /// Something failed or needs attention.
     Warning = 2,
 }
 impl Severity {
@@ -13932,7 +14027,7 @@ pub mod event_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What happened, for people. The newest 10,000 are kept.
+    /// Provides human-readable cluster events. The latest 10,000 are retained.
     #[derive(Debug, Clone)]
     pub struct EventServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -14002,7 +14097,7 @@ pub mod event_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Events, the newest first.
+        /// Lists events, latest first.
         pub async fn list_events(
             &mut self,
             request: impl tonic::IntoRequest<super::ListEventsRequest>,
@@ -14012,7 +14107,8 @@ pub mod event_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.EventService/ListEvents", request.into_request()).await
         }
-        /// Events as they happen; the protocol is in api.proto. Without after_revision it begins with `synced`.
+        /// Streams events as they occur; see api.proto for the protocol. Without after_revision, the stream starts with
+        /// `synced`.
         pub async fn watch_events(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchEventsRequest>,
@@ -14052,7 +14148,7 @@ pub mod event_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with EventServiceServer.
     #[async_trait]
     pub trait EventService: std::marker::Send + std::marker::Sync + 'static {
-        /// Events, the newest first.
+        /// Lists events, latest first.
         async fn list_events(
             &self,
             request: tonic::Request<super::ListEventsRequest>,
@@ -14066,7 +14162,8 @@ pub mod event_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Events as they happen; the protocol is in api.proto. Without after_revision it begins with `synced`.
+        /// Streams events as they occur; see api.proto for the protocol. Without after_revision, the stream starts with
+        /// `synced`.
         async fn watch_events(
             &self,
             request: tonic::Request<super::WatchEventsRequest>,
@@ -14075,7 +14172,7 @@ pub mod event_service_server {
             tonic::Status,
         >;
     }
-    /// What happened, for people. The newest 10,000 are kept.
+    /// Provides human-readable cluster events. The latest 10,000 are retained.
     #[derive(Debug)]
     pub struct EventServiceServer<T> {
         inner: Arc<T>,
@@ -14251,13 +14348,13 @@ pub mod event_service_server {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetMetricRequest {
-    /// Name of the service that is scaled.
+    /// Name of the service being scaled.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Name of the target in its policy.
+    /// Name of the target in the service's policy.
     #[prost(string, tag = "2")]
     pub metric: ::prost::alloc::string::String,
-    /// Whatever the policy says beside the address.
+    /// The query from the policy, unmodified.
     #[prost(string, tag = "3")]
     pub query: ::prost::alloc::string::String,
 }
@@ -14265,7 +14362,7 @@ pub struct GetMetricRequest {
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetMetricResponse {
-    /// Whole or total, as the target has value or average_value.
+    /// The metric's value for the whole service. If the target uses average_value, return the total across instances.
     #[prost(double, tag = "1")]
     pub value: f64,
 }
@@ -14280,9 +14377,9 @@ pub mod metric_source_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Implemented by whoever has a number that services are scaled by. The leading master asks it with every decision (every
-    /// five seconds) and waits three seconds at most. A failure, NaN, infinity or a negative number is a metric that cannot be
-    /// read: nothing shrinks meanwhile.
+    /// Implement this service to provide an external metric for autoscaling. The leader calls it for every decision (every
+    /// five seconds) with a three-second timeout. An error, NaN, infinity or a negative value marks the metric as
+    /// unavailable, which blocks scale-down.
     #[derive(Debug, Clone)]
     pub struct MetricSourceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -14384,9 +14481,9 @@ pub mod metric_source_server {
             tonic::Status,
         >;
     }
-    /// Implemented by whoever has a number that services are scaled by. The leading master asks it with every decision (every
-    /// five seconds) and waits three seconds at most. A failure, NaN, infinity or a negative number is a metric that cannot be
-    /// read: nothing shrinks meanwhile.
+    /// Implement this service to provide an external metric for autoscaling. The leader calls it for every decision (every
+    /// five seconds) with a three-second timeout. An error, NaN, infinity or a negative value marks the metric as
+    /// unavailable, which blocks scale-down.
     #[derive(Debug)]
     pub struct MetricSourceServer<T> {
         inner: Arc<T>,
@@ -14516,13 +14613,13 @@ pub mod metric_source_server {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct QueryMetricsRequest {
-    /// In the language of alert rules, a part of PromQL. What is wrong is told with line and column.
+    /// An expression in the subset of PromQL that alert rules use. Errors include the line and column.
     #[prost(string, tag = "1")]
     pub expression: ::prost::alloc::string::String,
-    /// How far back, at most an hour; absent = only the newest recording.
+    /// The time range, at most one hour. If unset, only the latest sample is evaluated.
     #[prost(message, optional, tag = "2")]
     pub range: ::core::option::Option<::prost_types::Duration>,
-    /// Between two moments, at least 15 seconds; absent = such that there are at most 61.
+    /// Interval between data points, at least 15 seconds. Default: an interval that yields at most 61 points.
     #[prost(message, optional, tag = "3")]
     pub step: ::core::option::Option<::prost_types::Duration>,
 }
@@ -14530,31 +14627,31 @@ pub struct QueryMetricsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct QueryMetricsResponse {
-    /// The first moment; absent when nothing has been recorded yet.
+    /// Time of the first data point. Unset if nothing has been recorded yet.
     #[prost(message, optional, tag = "1")]
     pub start: ::core::option::Option<::prost_types::Timestamp>,
-    /// Between two moments.
+    /// Interval between data points.
     #[prost(message, optional, tag = "2")]
     pub step: ::core::option::Option<::prost_types::Duration>,
-    /// In the order of labels.
+    /// Sorted by labels.
     #[prost(message, repeated, tag = "3")]
     pub curves: ::prost::alloc::vec::Vec<MetricCurve>,
-    /// Curves beyond what an answer may hold.
+    /// Number of series omitted because of the response size limit.
     #[prost(uint32, tag = "4")]
     pub left_out: u32,
 }
-/// One series over all moments.
+/// A time series.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MetricCurve {
-    /// With __name__ when the expression only selects.
+    /// Includes __name__ if the expression is a plain selector.
     #[prost(map = "string, string", tag = "1")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// One a moment, the oldest first; NaN where there is nothing.
+    /// One value per step, oldest first. NaN means that there is no data.
     #[prost(double, repeated, tag = "2")]
     pub values: ::prost::alloc::vec::Vec<f64>,
 }
@@ -14566,7 +14663,7 @@ pub struct ListMetricsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListMetricsResponse {
-    /// All of them, whether they have series now or not.
+    /// All metrics, including those that currently have no series.
     #[prost(message, repeated, tag = "1")]
     pub metrics: ::prost::alloc::vec::Vec<MetricName>,
 }
@@ -14574,19 +14671,19 @@ pub struct ListMetricsResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MetricName {
-    /// As expressions name it.
+    /// The name to use in expressions.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// counter, gauge or summary.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// What it counts, e.g. bytes.
+    /// The unit, such as bytes.
     #[prost(string, tag = "3")]
     pub unit: ::prost::alloc::string::String,
-    /// Labels that its series have.
+    /// Label names of the metric's series.
     #[prost(string, repeated, tag = "4")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What it measures.
+    /// A description of the metric.
     #[prost(string, tag = "5")]
     pub help: ::prost::alloc::string::String,
 }
@@ -14601,8 +14698,8 @@ pub mod metrics_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Figures over time, as the leader recorded them: every 15 seconds, of the last hour (15 minutes of single instances).
-    /// Kept in the leader's memory only; a new leader begins anew.
+    /// Queries time series recorded by the leader. Metrics are sampled every 15 seconds and retained for one hour, or 15
+    /// minutes for per-instance metrics. They are kept only in the leader's memory, so a new leader starts over.
     #[derive(Debug, Clone)]
     pub struct MetricsServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -14672,7 +14769,7 @@ pub mod metrics_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Evaluates an expression at the newest recording, and at moments before it.
+        /// Evaluates an expression at the latest sample and at earlier points in time.
         pub async fn query_metrics(
             &mut self,
             request: impl tonic::IntoRequest<super::QueryMetricsRequest>,
@@ -14682,7 +14779,7 @@ pub mod metrics_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.MetricsService/QueryMetrics", request.into_request()).await
         }
-        /// Every name that can be asked for.
+        /// Lists all metrics that can be queried.
         pub async fn list_metrics(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMetricsRequest>,
@@ -14707,7 +14804,7 @@ pub mod metrics_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with MetricsServiceServer.
     #[async_trait]
     pub trait MetricsService: std::marker::Send + std::marker::Sync + 'static {
-        /// Evaluates an expression at the newest recording, and at moments before it.
+        /// Evaluates an expression at the latest sample and at earlier points in time.
         async fn query_metrics(
             &self,
             request: tonic::Request<super::QueryMetricsRequest>,
@@ -14715,7 +14812,7 @@ pub mod metrics_service_server {
             tonic::Response<super::QueryMetricsResponse>,
             tonic::Status,
         >;
-        /// Every name that can be asked for.
+        /// Lists all metrics that can be queried.
         async fn list_metrics(
             &self,
             request: tonic::Request<super::ListMetricsRequest>,
@@ -14724,8 +14821,8 @@ pub mod metrics_service_server {
             tonic::Status,
         >;
     }
-    /// Figures over time, as the leader recorded them: every 15 seconds, of the last hour (15 minutes of single instances).
-    /// Kept in the leader's memory only; a new leader begins anew.
+    /// Queries time series recorded by the leader. Metrics are sampled every 15 seconds and retained for one hour, or 15
+    /// minutes for per-instance metrics. They are kept only in the leader's memory, so a new leader starts over.
     #[derive(Debug)]
     pub struct MetricsServiceServer<T> {
         inner: Arc<T>,
@@ -14854,95 +14951,96 @@ pub mod metrics_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A pool as it is.
+/// A pool and its current state.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Pool {
-    /// Chosen by the cluster.
+    /// Assigned by the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// What was asked for.
+    /// The desired configuration.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<PoolSpec>,
-    /// By name.
+    /// Sorted by name.
     #[prost(message, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<PoolNode>,
-    /// Nodes that are there or on their way and are not to go.
+    /// Number of existing or provisioning nodes that are not marked for removal.
     #[prost(uint32, tag = "4")]
     pub staying: u32,
-    /// Set by hand; absent = it follows what is needed.
+    /// The manual size override. Unset if the pool scales with demand.
     #[prost(message, optional, tag = "5")]
     pub manual: ::core::option::Option<PoolSize>,
-    /// When a node was last asked for; absent = never.
+    /// When a node was last requested, if ever.
     #[prost(message, optional, tag = "6")]
     pub last_grown_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// When a node was last taken away; absent = never.
+    /// When a node was last removed, if ever.
     #[prost(message, optional, tag = "7")]
     pub last_shrunk_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Calls that failed in a row.
+    /// Number of consecutive failed provider calls.
     #[prost(uint32, tag = "8")]
     pub failures: u32,
-    /// Nothing is asked of the provider before.
+    /// The provider is not called again before this time.
     #[prost(message, optional, tag = "9")]
     pub retry_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// What failed; empty = all is well.
+    /// The last error. Empty if the pool is healthy.
     #[prost(string, tag = "10")]
     pub trouble: ::prost::alloc::string::String,
-    /// From asking for a node until it is in the cluster, as measured; absent = not yet.
+    /// Measured time from requesting a node until it joins the cluster. Unset if not yet measured.
     #[prost(message, optional, tag = "11")]
     pub start_time: ::core::option::Option<::prost_types::Duration>,
-    /// What it waits for, for people; the leader's view, not replicated.
+    /// A human-readable description of what the pool is waiting for. This is the leader's view and is not replicated.
     #[prost(string, tag = "12")]
     pub note: ::prost::alloc::string::String,
-    /// By the proposing master's clock.
+    /// Creation time, by the proposing master's clock.
     #[prost(message, optional, tag = "13")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Revision that created it.
+    /// The revision at which the object was created.
     #[prost(uint64, tag = "14")]
     pub created_revision: u64,
-    /// Revision that last changed it.
+    /// The revision at which the object was last modified.
     #[prost(uint64, tag = "15")]
     pub modified_revision: u64,
-    /// For conditional writes.
+    /// The etag for conditional writes.
     #[prost(string, tag = "16")]
     pub etag: ::prost::alloc::string::String,
 }
-/// What a user asks for.
+/// The desired configuration of a pool.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolSpec {
-    /// Unique among pools: 1 to 40 of a-z A-Z 0-9 _ . -; nodes carry it as the label io.skein.pool (skein-agent --pool).
+    /// Unique among pools: 1 to 40 characters from a-z A-Z 0-9 _ . -. Nodes carry it in the io.skein.pool label
+    /// (skein-agent --pool).
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Who adds and removes the machines. Required.
+    /// The provider that adds and removes machines. Required.
     #[prost(message, optional, tag = "2")]
     pub provider: ::core::option::Option<PoolProvider>,
-    /// Never fewer nodes.
+    /// Minimum number of nodes.
     #[prost(uint32, tag = "3")]
     pub min: u32,
-    /// Never more; 1 to 1,000.
+    /// Maximum number of nodes, from 1 to 1,000.
     #[prost(uint32, tag = "4")]
     pub max: u32,
-    /// What a node will be like; placement on nodes that do not exist yet is tried on it.
+    /// Describes the pool's nodes. Used to simulate placement on nodes that do not exist yet.
     #[prost(message, optional, tag = "5")]
     pub template: ::core::option::Option<NodeTemplate>,
-    /// Of the pools that would do, those with the highest are asked first.
+    /// Among suitable pools, those with the highest priority are scaled up first.
     #[prost(uint32, tag = "6")]
     pub priority: u32,
-    /// Of one node for one hour, in thousandths of any unit that all pools share: the cheapest for an instance placed
-    /// is asked first.
+    /// Cost per node-hour, in thousandths of any unit that all pools share. The pool with the lowest cost per placed
+    /// instance is scaled up first.
     #[prost(uint64, tag = "7")]
     pub cost_milli: u64,
-    /// Bounds beside min and max; absent = none.
+    /// Limits in addition to min and max. Default: none.
     #[prost(message, optional, tag = "8")]
     pub limits: ::core::option::Option<PoolLimits>,
-    /// Absent = the defaults.
+    /// Timing settings. If unset, the defaults apply.
     #[prost(message, optional, tag = "9")]
     pub pace: ::core::option::Option<PoolPace>,
 }
-/// Who makes the nodes; exactly one.
+/// The provider that creates the nodes. Exactly one must be set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PoolProvider {
     #[prost(oneof = "pool_provider::Provider", tags = "1, 2, 3")]
@@ -14952,24 +15050,24 @@ pub struct PoolProvider {
 pub mod pool_provider {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Provider {
-        /// People.
+        /// Nodes are managed manually.
         #[prost(message, tag = "1")]
         Static(super::StaticProvider),
-        /// Programs on the masters.
+        /// Executables on the masters.
         #[prost(message, tag = "2")]
         Exec(super::ExecProvider),
-        /// A server that the Kubernetes Cluster Autoscaler could use, too.
+        /// A server that is compatible with the Kubernetes Cluster Autoscaler.
         #[prost(message, tag = "3")]
         ExternalGrpc(super::ExternalGrpcProvider),
     }
 }
-/// People bring and take the nodes; min and max only tell when they are too few or too many.
+/// Nodes are added and removed manually. min and max are used only to report that there are too few or too many.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StaticProvider {}
-/// Programs of the masters' providers' folder (skein-master run --provider-dir): the file's name, then arguments.
-/// What they read and write is in docs/pools.md.
+/// Executables in the masters' provider directory (skein-master run --provider-dir). Each command is a file name
+/// followed by arguments. See docs/pools.md for their input and output.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -14980,143 +15078,143 @@ pub struct ExecProvider {
     /// Removes a node. Required.
     #[prost(string, repeated, tag = "2")]
     pub delete: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Lists the nodes there are. Required.
+    /// Lists the existing nodes. Required.
     #[prost(string, repeated, tag = "3")]
     pub list: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// A server of the Kubernetes Cluster Autoscaler's external gRPC protocol.
+/// A server that implements the Kubernetes Cluster Autoscaler's external gRPC protocol.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExternalGrpcProvider {
-    /// host:port, plain text.
+    /// Address (host:port) of the plaintext gRPC server.
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// The node group there; empty = named like the pool.
+    /// The provider's node group. Default: the pool name.
     #[prost(string, tag = "2")]
     pub group: ::prost::alloc::string::String,
 }
-/// A node as it will be. Without cpu and memory the provider has to say (external_grpc).
+/// Describes a future node. If cpu and memory are omitted, the provider must supply them (external_grpc).
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeTemplate {
-    /// Of the machine.
+    /// Total resources of the machine.
     #[prost(message, optional, tag = "1")]
     pub capacity: ::core::option::Option<Resources>,
-    /// Kept for what is not the cluster's.
+    /// Resources set aside for processes that Skein does not manage.
     #[prost(message, optional, tag = "2")]
     pub reserved: ::core::option::Option<Resources>,
-    /// Labels that its agent will have; placement constraints are tried on them.
+    /// Labels that the node's agent will have. Placement constraints are evaluated against them.
     #[prost(map = "string, string", tag = "3")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Generic resources that it will have.
+    /// Generic resources that the node will have.
     #[prost(message, repeated, tag = "4")]
     pub generic: ::prost::alloc::vec::Vec<GenericResource>,
-    /// Empty = linux.
+    /// Default: linux.
     #[prost(string, tag = "5")]
     pub os: ::prost::alloc::string::String,
-    /// Empty = amd64.
+    /// Default: amd64.
     #[prost(string, tag = "6")]
     pub arch: ::prost::alloc::string::String,
 }
-/// Absent = no bound.
+/// Unset fields are unlimited.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolLimits {
-    /// Of all its nodes together.
+    /// Maximum total CPU across the pool's nodes.
     #[prost(uint64, optional, tag = "1")]
     pub cpu_millis: ::core::option::Option<u64>,
-    /// The same for memory.
+    /// Maximum total memory across the pool's nodes.
     #[prost(uint64, optional, tag = "2")]
     pub memory_bytes: ::core::option::Option<u64>,
-    /// Nodes asked for within an hour.
+    /// Maximum number of nodes requested per hour.
     #[prost(uint32, optional, tag = "3")]
     pub added_per_hour: ::core::option::Option<u32>,
-    /// Nodes taken away within an hour.
+    /// Maximum number of nodes removed per hour.
     #[prost(uint32, optional, tag = "4")]
     pub removed_per_hour: ::core::option::Option<u32>,
 }
-/// How fast it follows; absent = the default.
+/// How quickly the pool reacts to demand. Unset fields use their defaults.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolPace {
-    /// Between growing and shrinking, either way round; 60 s.
+    /// Minimum time between scaling up and scaling down, in either order. Default: 60 s.
     #[prost(message, optional, tag = "1")]
     pub cooldown: ::core::option::Option<::prost_types::Duration>,
-    /// A node goes when it could have been done without for so long; 10 min.
+    /// How long a node must be unneeded before it is removed. Default: 10 min.
     #[prost(message, optional, tag = "2")]
     pub quiet: ::core::option::Option<::prost_types::Duration>,
-    /// A node that is not in the cluster so long after it was asked for is given up; 15 min.
+    /// How long a requested node has to join the cluster before it is abandoned. Default: 15 min.
     #[prost(message, optional, tag = "3")]
     pub provision_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Of one call of the provider; 60 s.
+    /// Timeout for each provider call. Default: 60 s.
     #[prost(message, optional, tag = "4")]
     pub call_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// After a failure, doubled with each that follows, up to 64 times as long; 30 s.
+    /// Initial backoff after a failure. It doubles with each further failure, up to 64 times this value. Default: 30 s.
     #[prost(message, optional, tag = "5")]
     pub backoff: ::core::option::Option<::prost_types::Duration>,
-    /// What a removal must leave free, in percent of what all active nodes have; 10.
+    /// Capacity that must remain free after a removal, as a percentage of the capacity of all active nodes. Default: 10.
     #[prost(uint32, optional, tag = "6")]
     pub headroom_percent: ::core::option::Option<u32>,
 }
-/// A size set by hand.
+/// A manual size override.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolSize {
-    /// Number of nodes that the pool is held at ...
+    /// The number of nodes to keep.
     #[prost(uint32, tag = "1")]
     pub nodes: u32,
-    /// ... before this time.
+    /// When the override expires.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
 }
-/// One machine of a pool.
+/// A machine in a pool.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PoolNode {
-    /// Of the node.
+    /// Name of the node.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// What the provider calls it.
+    /// The machine's ID at the provider.
     #[prost(string, tag = "2")]
     pub provider_id: ::prost::alloc::string::String,
-    /// Where it stands.
+    /// The machine's lifecycle phase.
     #[prost(enumeration = "PoolPhase", tag = "3")]
     pub phase: i32,
-    /// In the cluster; empty until it joined.
+    /// The node's ID in the cluster. Empty until it has joined.
     #[prost(string, tag = "4")]
     pub node_id: ::prost::alloc::string::String,
-    /// When the provider was first asked for it.
+    /// When the machine was first requested from the provider.
     #[prost(message, optional, tag = "5")]
     pub asked_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// When it came into this phase.
+    /// When the machine entered its current phase.
     #[prost(message, optional, tag = "6")]
     pub phase_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Why it was asked for, or why it goes.
+    /// Why the machine was requested or is being removed.
     #[prost(string, tag = "7")]
     pub reason: ::prost::alloc::string::String,
 }
-/// Something that was done, or went wrong.
+/// An action or a failure in a pool's history.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolAction {
-    /// When it was done, by the leader's clock.
+    /// When the action occurred, by the leader's clock.
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
     /// asked, adopted, joined, given-up, cordoned, kept, deleted, gone, failed, recovered or scaled.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// Empty = about the pool.
+    /// Empty if the action concerns the whole pool.
     #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
-    /// Why, for people.
+    /// A human-readable reason.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -15124,17 +15222,17 @@ pub struct PoolAction {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ApplyPoolRequest {
-    /// Its name decides between create and update. Required.
+    /// The name in the spec determines whether this is a create or an update. Required.
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<PoolSpec>,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
@@ -15142,10 +15240,10 @@ pub struct ApplyPoolRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ApplyPoolResponse {
-    /// As it is now, or would be with validate_only.
+    /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
-    /// It was not there before.
+    /// Whether the pool was newly created.
     #[prost(bool, tag = "2")]
     pub created: bool,
 }
@@ -15153,7 +15251,7 @@ pub struct ApplyPoolResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetPoolRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub pool: ::prost::alloc::string::String,
 }
@@ -15161,7 +15259,7 @@ pub struct GetPoolRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetPoolResponse {
-    /// With its nodes.
+    /// The pool, including its nodes.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
 }
@@ -15173,7 +15271,7 @@ pub struct ListPoolsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListPoolsResponse {
-    /// All of them: they are few.
+    /// All pools. The list is not paginated.
     #[prost(message, repeated, tag = "1")]
     pub pools: ::prost::alloc::vec::Vec<Pool>,
 }
@@ -15181,20 +15279,20 @@ pub struct ListPoolsResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeletePoolRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub pool: ::prost::alloc::string::String,
-    /// Also while it has nodes; they stay as they are.
+    /// Delete the pool even if it has nodes. The nodes are left unchanged.
     #[prost(bool, tag = "2")]
     pub force: bool,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
@@ -15206,23 +15304,23 @@ pub struct DeletePoolResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScalePoolRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub pool: ::prost::alloc::string::String,
-    /// From min to max; absent = it is held no longer.
+    /// The number of nodes, from min to max. If unset, the override is removed.
     #[prost(uint32, optional, tag = "2")]
     pub nodes: ::core::option::Option<u32>,
-    /// How long it is held; absent = 10 minutes.
+    /// Duration of the override. Default: 10 minutes.
     #[prost(message, optional, tag = "3")]
     pub hold: ::core::option::Option<::prost_types::Duration>,
-    /// ABORTED when the object has changed since it had this etag; empty = no check.
+    /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
-    /// Any text up to 128 bytes that is unique to this write; empty = none. A repeat within 10 minutes does nothing and
-    /// gets the first answer; see api.proto.
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
     #[prost(string, tag = "5")]
     pub request_id: ::prost::alloc::string::String,
-    /// Check everything and write nothing.
+    /// Validate the request without applying it.
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
@@ -15230,7 +15328,7 @@ pub struct ScalePoolRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScalePoolResponse {
-    /// With the new size in `manual`.
+    /// The pool, with the new size in `manual`.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
 }
@@ -15238,10 +15336,10 @@ pub struct ScalePoolResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListPoolHistoryRequest {
-    /// Id or name.
+    /// ID or name.
     #[prost(string, tag = "1")]
     pub pool: ::prost::alloc::string::String,
-    /// At most this many; 0 = all that are kept (256).
+    /// Maximum number of actions to return; 0 returns all retained actions (256).
     #[prost(uint32, tag = "2")]
     pub limit: u32,
 }
@@ -15249,7 +15347,7 @@ pub struct ListPoolHistoryRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListPoolHistoryResponse {
-    /// The newest first.
+    /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub actions: ::prost::alloc::vec::Vec<PoolAction>,
 }
@@ -15257,10 +15355,10 @@ pub struct ListPoolHistoryResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SimulatePoolsRequest {
-    /// Instead of the pools with the same names, or beside those there are.
+    /// Pools to simulate. They replace existing pools with the same names, or are added to the existing pools.
     #[prost(message, repeated, tag = "1")]
     pub pools: ::prost::alloc::vec::Vec<PoolSpec>,
-    /// Services (id or name) and how many replicas they are to have.
+    /// Replica counts to assume, keyed by service ID or name.
     #[prost(map = "string, uint32", tag = "2")]
     pub replicas: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
@@ -15268,10 +15366,10 @@ pub struct SimulatePoolsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SimulatePoolsResponse {
-    /// Every pool there would be.
+    /// All pools in the simulation.
     #[prost(message, repeated, tag = "1")]
     pub pools: ::prost::alloc::vec::Vec<SimulatedPool>,
-    /// Instances that would find no room all the same.
+    /// Number of instances that still would not fit.
     #[prost(uint32, tag = "2")]
     pub unplaced: u32,
 }
@@ -15282,19 +15380,19 @@ pub struct SimulatedPool {
     /// Name of the pool.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Nodes there are and that come.
+    /// Number of existing and provisioning nodes.
     #[prost(uint32, tag = "2")]
     pub nodes: u32,
-    /// Nodes it would ask for, and why.
+    /// Number of nodes that the pool would request.
     #[prost(uint32, tag = "3")]
     pub asked: u32,
-    /// Why it would ask for nodes; empty when it asks for none.
+    /// Why the pool would request nodes. Empty if it would not.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
-    /// Nodes it would take away when they had been idle for long enough.
+    /// Nodes that the pool would remove once they had been idle for long enough.
     #[prost(string, repeated, tag = "5")]
     pub idle: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why it does nothing although it might.
+    /// Why the pool would take no action even though it could.
     #[prost(string, tag = "6")]
     pub note: ::prost::alloc::string::String,
 }
@@ -15302,17 +15400,17 @@ pub struct SimulatedPool {
 #[repr(i32)]
 pub enum PoolPhase {
     Unspecified = 0,
-    /// Decided; the provider is being told.
+    /// The machine is being requested from the provider.
     Asked = 1,
-    /// The provider has it; its agent has not said Hello.
+    /// The provider has created the machine, but its agent has not sent Hello yet.
     Arriving = 2,
-    /// A node of the cluster.
+    /// The node has joined the cluster.
     Joined = 3,
-    /// It is to go and takes nothing new.
+    /// The node is marked for removal and does not accept new instances.
     Cordoned = 4,
-    /// What it runs is moved away.
+    /// The node's instances are being moved to other nodes.
     Draining = 5,
-    /// Nothing is left on it; the provider is being told.
+    /// The node is empty, and its deletion is being requested from the provider.
     Deleting = 6,
 }
 impl PoolPhase {
@@ -15356,7 +15454,8 @@ pub mod pool_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Pools: nodes that a provider adds when instances find no room, and takes back when they could be done without.
+    /// Manages node pools. A pool's provider adds nodes when instances do not fit and removes them when they are no longer
+    /// needed.
     #[derive(Debug, Clone)]
     pub struct PoolServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -15426,7 +15525,7 @@ pub mod pool_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Creates the pool, or changes the one with this name.
+        /// Creates a pool, or updates the pool with the same name.
         pub async fn apply_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyPoolRequest>,
@@ -15436,7 +15535,7 @@ pub mod pool_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ApplyPool", request.into_request()).await
         }
-        /// One pool by id or name, with its nodes. NOT_FOUND when there is none.
+        /// Returns a pool and its nodes by ID or name. Fails with NOT_FOUND if it does not exist.
         pub async fn get_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::GetPoolRequest>,
@@ -15446,7 +15545,7 @@ pub mod pool_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.PoolService/GetPool", request.into_request()).await
         }
-        /// Pools in order of id.
+        /// Lists pools, sorted by ID.
         pub async fn list_pools(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPoolsRequest>,
@@ -15456,7 +15555,8 @@ pub mod pool_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ListPools", request.into_request()).await
         }
-        /// Forgets a pool. FAILED_PRECONDITION while it has nodes, unless force: they stay as they are then.
+        /// Deletes a pool. Fails with FAILED_PRECONDITION if the pool has nodes, unless force is set, in which case the nodes
+        /// are left unchanged.
         pub async fn delete_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::DeletePoolRequest>,
@@ -15466,7 +15566,7 @@ pub mod pool_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.PoolService/DeletePool", request.into_request()).await
         }
-        /// Holds a pool at a number of nodes for a time: it neither grows nor shrinks by itself meanwhile.
+        /// Temporarily fixes a pool's number of nodes. The pool does not scale automatically during that time.
         pub async fn scale_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::ScalePoolRequest>,
@@ -15476,7 +15576,7 @@ pub mod pool_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ScalePool", request.into_request()).await
         }
-        /// What was done, the newest first.
+        /// Lists a pool's actions, latest first.
         pub async fn list_pool_history(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPoolHistoryRequest>,
@@ -15486,7 +15586,8 @@ pub mod pool_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ListPoolHistory", request.into_request()).await
         }
-        /// What would be asked for and taken away now, perhaps with other pools or more replicas; nothing is done.
+        /// Returns the nodes that would be added and removed now, optionally with different pools or replica counts. Has no
+        /// side effects.
         pub async fn simulate_pools(
             &mut self,
             request: impl tonic::IntoRequest<super::SimulatePoolsRequest>,
@@ -15511,7 +15612,7 @@ pub mod pool_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with PoolServiceServer.
     #[async_trait]
     pub trait PoolService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates the pool, or changes the one with this name.
+        /// Creates a pool, or updates the pool with the same name.
         async fn apply_pool(
             &self,
             request: tonic::Request<super::ApplyPoolRequest>,
@@ -15519,12 +15620,12 @@ pub mod pool_service_server {
             tonic::Response<super::ApplyPoolResponse>,
             tonic::Status,
         >;
-        /// One pool by id or name, with its nodes. NOT_FOUND when there is none.
+        /// Returns a pool and its nodes by ID or name. Fails with NOT_FOUND if it does not exist.
         async fn get_pool(
             &self,
             request: tonic::Request<super::GetPoolRequest>,
         ) -> std::result::Result<tonic::Response<super::GetPoolResponse>, tonic::Status>;
-        /// Pools in order of id.
+        /// Lists pools, sorted by ID.
         async fn list_pools(
             &self,
             request: tonic::Request<super::ListPoolsRequest>,
@@ -15532,7 +15633,8 @@ pub mod pool_service_server {
             tonic::Response<super::ListPoolsResponse>,
             tonic::Status,
         >;
-        /// Forgets a pool. FAILED_PRECONDITION while it has nodes, unless force: they stay as they are then.
+        /// Deletes a pool. Fails with FAILED_PRECONDITION if the pool has nodes, unless force is set, in which case the nodes
+        /// are left unchanged.
         async fn delete_pool(
             &self,
             request: tonic::Request<super::DeletePoolRequest>,
@@ -15540,7 +15642,7 @@ pub mod pool_service_server {
             tonic::Response<super::DeletePoolResponse>,
             tonic::Status,
         >;
-        /// Holds a pool at a number of nodes for a time: it neither grows nor shrinks by itself meanwhile.
+        /// Temporarily fixes a pool's number of nodes. The pool does not scale automatically during that time.
         async fn scale_pool(
             &self,
             request: tonic::Request<super::ScalePoolRequest>,
@@ -15548,7 +15650,7 @@ pub mod pool_service_server {
             tonic::Response<super::ScalePoolResponse>,
             tonic::Status,
         >;
-        /// What was done, the newest first.
+        /// Lists a pool's actions, latest first.
         async fn list_pool_history(
             &self,
             request: tonic::Request<super::ListPoolHistoryRequest>,
@@ -15556,7 +15658,8 @@ pub mod pool_service_server {
             tonic::Response<super::ListPoolHistoryResponse>,
             tonic::Status,
         >;
-        /// What would be asked for and taken away now, perhaps with other pools or more replicas; nothing is done.
+        /// Returns the nodes that would be added and removed now, optionally with different pools or replica counts. Has no
+        /// side effects.
         async fn simulate_pools(
             &self,
             request: tonic::Request<super::SimulatePoolsRequest>,
@@ -15565,7 +15668,8 @@ pub mod pool_service_server {
             tonic::Status,
         >;
     }
-    /// Pools: nodes that a provider adds when instances find no room, and takes back when they could be done without.
+    /// Manages node pools. A pool's provider adds nodes when instances do not fit and removes them when they are no longer
+    /// needed.
     #[derive(Debug)]
     pub struct PoolServiceServer<T> {
         inner: Arc<T>,
@@ -15713,7 +15817,7 @@ pub mod pool_service_server {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AppendEntriesRequest {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15721,7 +15825,7 @@ pub struct AppendEntriesRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AppendEntriesResponse {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15729,7 +15833,7 @@ pub struct AppendEntriesResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VoteRequest {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15737,7 +15841,7 @@ pub struct VoteRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VoteResponse {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15745,7 +15849,7 @@ pub struct VoteResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PreVoteRequest {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15753,7 +15857,7 @@ pub struct PreVoteRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PreVoteResponse {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15766,10 +15870,10 @@ pub struct InstallSnapshotRequest {
 pub mod install_snapshot_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Part {
-        /// First, and only once: what the snapshot covers and how long it is.
+        /// Sent once, as the first message. Describes what the snapshot covers and its length.
         #[prost(bytes, tag = "1")]
         Begin(::prost::bytes::Bytes),
-        /// The next bytes of the snapshot's file.
+        /// The next chunk of the snapshot file.
         #[prost(bytes, tag = "2")]
         Chunk(::prost::bytes::Bytes),
     }
@@ -15778,7 +15882,7 @@ pub mod install_snapshot_request {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstallSnapshotResponse {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15786,7 +15890,7 @@ pub struct InstallSnapshotResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStateDigestRequest {
-    /// Index of the entry. It must be the last one at which the masters compare their states.
+    /// Index of the log entry. Must be the latest index at which the masters compare their states.
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
@@ -15794,10 +15898,10 @@ pub struct GetStateDigestRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStateDigestResponse {
-    /// Unset when the member has not applied the entry in time, or has not kept its state of then.
+    /// Unset if the member did not apply the entry in time or no longer has its state at that index.
     #[prost(uint32, optional, tag = "1")]
     pub digest: ::core::option::Option<u32>,
-    /// Version of the member. Digests of different versions cannot be compared.
+    /// The member's version. Digests from different versions are not comparable.
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
 }
@@ -15805,7 +15909,7 @@ pub struct GetStateDigestResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeaderRequest {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15813,7 +15917,7 @@ pub struct TransferLeaderRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeaderResponse {
-    /// Opaque, see above.
+    /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
@@ -15821,7 +15925,7 @@ pub struct TransferLeaderResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProposeRequest {
-    /// The command, MessagePack with named fields.
+    /// The command, encoded as MessagePack with named fields.
     #[prost(bytes = "bytes", tag = "1")]
     pub command: ::prost::bytes::Bytes,
 }
@@ -15832,7 +15936,7 @@ pub struct ProposeResponse {
 }
 /// Nested message and enum types in `ProposeResponse`.
 pub mod propose_response {
-    /// Applied on the leader.
+    /// The command was applied on the leader.
     #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
@@ -15840,25 +15944,25 @@ pub mod propose_response {
         /// Index of the log entry.
         #[prost(uint64, tag = "1")]
         pub revision: u64,
-        /// What the state machine said.
+        /// The result returned by the state machine.
         #[prost(bytes = "bytes", tag = "2")]
         pub outcome: ::prost::bytes::Bytes,
     }
-    /// Certainly not in the log: safe to propose again.
+    /// The command is definitely not in the log, so it is safe to retry.
     #[derive(Debug)]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
     pub struct NotProposed {
-        /// Number of the leader as this master sees it; 0 when it knows none.
+        /// The leader's member ID as seen by this master; 0 if unknown.
         #[prost(uint64, tag = "1")]
         pub leader: u64,
     }
-    /// Perhaps in the log: only a command with a request id may be proposed again.
+    /// The command may be in the log, so it can be retried only if it has a request ID.
     #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
     pub struct Unknown {
-        /// For people.
+        /// A human-readable reason.
         #[prost(string, tag = "1")]
         pub reason: ::prost::alloc::string::String,
     }
@@ -15883,7 +15987,7 @@ pub struct ReadIndexRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReadIndexResponse {
-    /// Unset when this master does not lead, or could not confirm it with a quorum in time.
+    /// Unset if this master is not the leader or could not confirm its leadership with a quorum in time.
     #[prost(uint64, optional, tag = "1")]
     pub index: ::core::option::Option<u64>,
 }
@@ -15894,7 +15998,7 @@ pub struct ChangeMembersRequest {
 }
 /// Nested message and enum types in `ChangeMembersRequest`.
 pub mod change_members_request {
-    /// A master to add: as learner, then, when it has caught up, as voter.
+    /// A master to add. It joins as a learner and is promoted to a voter once it has caught up.
     #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
@@ -15902,10 +16006,10 @@ pub mod change_members_request {
         /// Name that the new master was started with.
         #[prost(string, tag = "1")]
         pub name: ::prost::alloc::string::String,
-        /// host:port of its API.
+        /// API address (host:port) of the new master.
         #[prost(string, tag = "2")]
         pub api_address: ::prost::alloc::string::String,
-        /// host:port of its cluster port.
+        /// Cluster address (host:port) of the new master.
         #[prost(string, tag = "3")]
         pub cluster_address: ::prost::alloc::string::String,
     }
@@ -15917,7 +16021,7 @@ pub mod change_members_request {
         /// Name of the member to remove.
         #[prost(string, tag = "2")]
         Remove(::prost::alloc::string::String),
-        /// Name of the voter that is to lead; empty = any.
+        /// Name of the voter to transfer leadership to. If empty, any voter is chosen.
         #[prost(string, tag = "3")]
         Lead(::prost::alloc::string::String),
     }
@@ -15926,10 +16030,10 @@ pub mod change_members_request {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ChangeMembersResponse {
-    /// Why the change was refused; empty when it was made.
+    /// Why the change was rejected. Empty if it was applied.
     #[prost(string, tag = "1")]
     pub refusal: ::prost::alloc::string::String,
-    /// The refused call was made to a master that does not lead: nothing was changed.
+    /// The call was rejected because this master is not the leader. Nothing was changed.
     #[prost(bool, tag = "2")]
     pub not_leader: bool,
 }
@@ -15944,14 +16048,15 @@ pub mod raft_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Between masters, on the cluster port. Not for users.
+    /// Internal API between masters, served on the cluster port.
     ///
-    /// Every call carries metadata: `skein-formation` (what the cluster was formed from, 16 hex digits), `skein-member`
-    /// (number of the caller) and `skein-target` (number of the master it means to reach). A master of another formation,
-    /// or a call for another master, is answered with FAILED_PRECONDITION and a message that says so.
+    /// Every call carries the metadata `skein-formation` (16 hex digits that identify how the cluster was bootstrapped),
+    /// `skein-member` (the caller's member ID) and `skein-target` (the intended recipient's member ID). A call from a
+    /// different formation, or for a different master, fails with FAILED_PRECONDITION and an explanatory message.
     ///
-    /// `payload` fields are opaque to everybody but the masters' consensus module: magic, version, kind and checksum, then
-    /// MessagePack with named fields. A payload that cannot be read ends its call or stream with INVALID_ARGUMENT.
+    /// `payload` fields are opaque outside the masters' consensus module. They contain a magic number, version, kind and
+    /// checksum, followed by MessagePack with named fields. An unreadable payload fails the call or stream with
+    /// INVALID_ARGUMENT.
     #[derive(Debug, Clone)]
     pub struct RaftServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -16021,9 +16126,9 @@ pub mod raft_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Replicates the log from the leader to one member, pipelined: requests are not held back for responses, and
-        /// responses come in the order of their requests. A conflict or a higher vote is answered and ends the stream.
-        /// Heartbeats are streams of one request.
+        /// Replicates the log from the leader to one member. Requests are pipelined without waiting for responses, and
+        /// responses arrive in request order. A response that reports a conflict or a higher vote closes the stream. A
+        /// heartbeat is a stream with a single request.
         pub async fn append_entries(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -16050,14 +16155,14 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("skein.v1.RaftService", "AppendEntries"));
             self.inner.streaming(req, path, codec).await
         }
-        /// A candidate asks for a vote. Granted only when it is durable.
+        /// Requests a vote for a candidate. The vote is granted only after it has been persisted.
         pub async fn vote(
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status> {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/Vote", request.into_request()).await
         }
-        /// Asks whether a vote would be granted; changes nothing.
+        /// Checks whether a vote would be granted, without changing any state.
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::PreVoteRequest>,
@@ -16067,8 +16172,8 @@ pub mod raft_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/PreVote", request.into_request()).await
         }
-        /// Sends a snapshot: one `begin`, then the file in `chunk`s. Answered when it is durable and installed.
-        /// DATA_LOSS when what arrived fails its checksums; the member keeps what it had.
+        /// Sends a snapshot as one `begin` message followed by `chunk` messages. Returns once the snapshot is persisted and
+        /// installed. Fails with DATA_LOSS on a checksum mismatch, in which case the member keeps its existing state.
         pub async fn install_snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -16095,7 +16200,8 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("skein.v1.RaftService", "InstallSnapshot"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Returns the digest of the member's state right after one entry of the log. The leader compares those of all members.
+        /// Returns a digest of the member's state immediately after a given log entry. The leader compares the digests of all
+        /// members.
         pub async fn get_state_digest(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStateDigestRequest>,
@@ -16105,7 +16211,7 @@ pub mod raft_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/GetStateDigest", request.into_request()).await
         }
-        /// The leader tells a member that it is giving its leadership to another.
+        /// Notifies a member that the leader is transferring leadership.
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
@@ -16115,7 +16221,7 @@ pub mod raft_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/TransferLeader", request.into_request()).await
         }
-        /// Forwards a command to the leader, one hop: a master that does not lead answers `not_proposed`.
+        /// Forwards a command to the leader in one hop. A master that is not the leader responds with `not_proposed`.
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
@@ -16125,7 +16231,7 @@ pub mod raft_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/Propose", request.into_request()).await
         }
-        /// Asks the leader for the index up to which a follower must have applied the log to answer a linearizable read.
+        /// Requests from the leader the log index that a follower must have applied before serving a linearizable read.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
@@ -16135,7 +16241,7 @@ pub mod raft_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/ReadIndex", request.into_request()).await
         }
-        /// Forwards a change of the members to the leader. Answered when it is committed.
+        /// Forwards a membership change to the leader. Returns once the change is committed.
         pub async fn change_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeMembersRequest>,
@@ -16166,9 +16272,9 @@ pub mod raft_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Replicates the log from the leader to one member, pipelined: requests are not held back for responses, and
-        /// responses come in the order of their requests. A conflict or a higher vote is answered and ends the stream.
-        /// Heartbeats are streams of one request.
+        /// Replicates the log from the leader to one member. Requests are pipelined without waiting for responses, and
+        /// responses arrive in request order. A response that reports a conflict or a higher vote closes the stream. A
+        /// heartbeat is a stream with a single request.
         async fn append_entries(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendEntriesRequest>>,
@@ -16176,18 +16282,18 @@ pub mod raft_service_server {
             tonic::Response<Self::AppendEntriesStream>,
             tonic::Status,
         >;
-        /// A candidate asks for a vote. Granted only when it is durable.
+        /// Requests a vote for a candidate. The vote is granted only after it has been persisted.
         async fn vote(
             &self,
             request: tonic::Request<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status>;
-        /// Asks whether a vote would be granted; changes nothing.
+        /// Checks whether a vote would be granted, without changing any state.
         async fn pre_vote(
             &self,
             request: tonic::Request<super::PreVoteRequest>,
         ) -> std::result::Result<tonic::Response<super::PreVoteResponse>, tonic::Status>;
-        /// Sends a snapshot: one `begin`, then the file in `chunk`s. Answered when it is durable and installed.
-        /// DATA_LOSS when what arrived fails its checksums; the member keeps what it had.
+        /// Sends a snapshot as one `begin` message followed by `chunk` messages. Returns once the snapshot is persisted and
+        /// installed. Fails with DATA_LOSS on a checksum mismatch, in which case the member keeps its existing state.
         async fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
@@ -16195,7 +16301,8 @@ pub mod raft_service_server {
             tonic::Response<super::InstallSnapshotResponse>,
             tonic::Status,
         >;
-        /// Returns the digest of the member's state right after one entry of the log. The leader compares those of all members.
+        /// Returns a digest of the member's state immediately after a given log entry. The leader compares the digests of all
+        /// members.
         async fn get_state_digest(
             &self,
             request: tonic::Request<super::GetStateDigestRequest>,
@@ -16203,7 +16310,7 @@ pub mod raft_service_server {
             tonic::Response<super::GetStateDigestResponse>,
             tonic::Status,
         >;
-        /// The leader tells a member that it is giving its leadership to another.
+        /// Notifies a member that the leader is transferring leadership.
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
@@ -16211,12 +16318,12 @@ pub mod raft_service_server {
             tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         >;
-        /// Forwards a command to the leader, one hop: a master that does not lead answers `not_proposed`.
+        /// Forwards a command to the leader in one hop. A master that is not the leader responds with `not_proposed`.
         async fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status>;
-        /// Asks the leader for the index up to which a follower must have applied the log to answer a linearizable read.
+        /// Requests from the leader the log index that a follower must have applied before serving a linearizable read.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
@@ -16224,7 +16331,7 @@ pub mod raft_service_server {
             tonic::Response<super::ReadIndexResponse>,
             tonic::Status,
         >;
-        /// Forwards a change of the members to the leader. Answered when it is committed.
+        /// Forwards a membership change to the leader. Returns once the change is committed.
         async fn change_members(
             &self,
             request: tonic::Request<super::ChangeMembersRequest>,
@@ -16233,14 +16340,15 @@ pub mod raft_service_server {
             tonic::Status,
         >;
     }
-    /// Between masters, on the cluster port. Not for users.
+    /// Internal API between masters, served on the cluster port.
     ///
-    /// Every call carries metadata: `skein-formation` (what the cluster was formed from, 16 hex digits), `skein-member`
-    /// (number of the caller) and `skein-target` (number of the master it means to reach). A master of another formation,
-    /// or a call for another master, is answered with FAILED_PRECONDITION and a message that says so.
+    /// Every call carries the metadata `skein-formation` (16 hex digits that identify how the cluster was bootstrapped),
+    /// `skein-member` (the caller's member ID) and `skein-target` (the intended recipient's member ID). A call from a
+    /// different formation, or for a different master, fails with FAILED_PRECONDITION and an explanatory message.
     ///
-    /// `payload` fields are opaque to everybody but the masters' consensus module: magic, version, kind and checksum, then
-    /// MessagePack with named fields. A payload that cannot be read ends its call or stream with INVALID_ARGUMENT.
+    /// `payload` fields are opaque outside the masters' consensus module. They contain a magic number, version, kind and
+    /// checksum, followed by MessagePack with named fields. An unreadable payload fails the call or stream with
+    /// INVALID_ARGUMENT.
     #[derive(Debug)]
     pub struct RaftServiceServer<T> {
         inner: Arc<T>,
@@ -16488,14 +16596,14 @@ pub struct ListVolumesRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumesResponse {
-    /// Of the nodes that answered.
+    /// Volumes on the nodes that responded.
     #[prost(message, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<Volume>,
-    /// Nodes whose volumes are missing.
+    /// Nodes whose volumes are missing from the list.
     #[prost(message, repeated, tag = "2")]
     pub unreached: ::prost::alloc::vec::Vec<UnreachedNode>,
 }
-/// A node that did not tell its volumes.
+/// A node that did not report its volumes.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -16503,34 +16611,34 @@ pub struct UnreachedNode {
     /// Name of the node.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Completes a sentence about the node: is not connected.
+    /// A phrase that follows the node name in a sentence, such as "is not connected".
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
-/// A volume of a node's container engine.
+/// A volume in a node's container engine.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Volume {
-    /// Unique on its node only.
+    /// Unique only within its node.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Name of the node.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
-    /// Absent if the engine does not know it.
+    /// Unset if the engine does not report it.
     #[prost(message, optional, tag = "3")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Absent if the engine does not know it.
+    /// Unset if the engine does not report it.
     #[prost(uint64, optional, tag = "4")]
     pub size_bytes: ::core::option::Option<u64>,
-    /// Names of the replicas whose data it has, such as db.1. Empty = no replica mounts it by itself.
+    /// Names of the replicas whose data the volume holds, such as db.1. Empty if no replica has it as its own volume.
     #[prost(string, repeated, tag = "5")]
     pub replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of these replicas.
+    /// When these replicas were last backed up.
     #[prost(message, optional, tag = "6")]
     pub last_backup_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// It has what a restore replaced.
+    /// The volume holds data that a restore replaced.
     #[prost(bool, tag = "7")]
     pub moved_aside: bool,
 }
@@ -16538,7 +16646,7 @@ pub struct Volume {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveVolumeRequest {
-    /// Name or id of the node. Required.
+    /// Name or ID of the node. Required.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
     /// Name of the volume. Required.
@@ -16553,19 +16661,19 @@ pub struct RemoveVolumeResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CopyVolumeRequest {
-    /// Name or id of the node that has the volume. Required.
+    /// Name or ID of the source node. Required.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
     /// Name of the volume. Required.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Name or id of the node that gets the new volume; empty = the same one.
+    /// Name or ID of the destination node. Default: the source node.
     #[prost(string, tag = "3")]
     pub to_node: ::prost::alloc::string::String,
     /// Name of the new volume. Required.
     #[prost(string, tag = "4")]
     pub new_name: ::prost::alloc::string::String,
-    /// Also while a running container uses the volume: files that change meanwhile may be inconsistent.
+    /// Copy even if a running container is using the volume. Files modified during the copy may be inconsistent.
     #[prost(bool, tag = "5")]
     pub while_used: bool,
 }
@@ -16578,10 +16686,10 @@ pub struct CopyVolumeResponse {
 pub mod copy_volume_response {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum News {
-        /// How much of the volume has been read.
+        /// Progress of reading the source volume.
         #[prost(message, tag = "1")]
         Saved(super::VolumeProgress),
-        /// How much of the new volume has been written. Follows the last `saved`.
+        /// Progress of writing the new volume. Sent after the last `saved`.
         #[prost(message, tag = "2")]
         Written(super::VolumeProgress),
         /// The copy is complete.
@@ -16593,10 +16701,11 @@ pub mod copy_volume_response {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeCopied {
-    /// The new volume, with the size of its files.
+    /// The new volume, including the size of its files.
     #[prost(message, optional, tag = "1")]
     pub volume: ::core::option::Option<Volume>,
-    /// Why the content could not be deleted from the repository; empty = it was. It is deleted with old backups then.
+    /// Why the temporary data could not be deleted from the repository, in which case it is deleted along with old
+    /// backups. Empty if it was deleted.
     #[prost(string, tag = "2")]
     pub not_deleted: ::prost::alloc::string::String,
 }
@@ -16604,13 +16713,13 @@ pub struct VolumeCopied {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateVolumeBackupRequest {
-    /// Name or id of a service, or the name of a replica such as db.1. Required.
+    /// Name or ID of a service, or the name of a replica such as db.1. Required.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateVolumeBackupResponse {
-    /// Name of the replica that this is about.
+    /// Name of the replica that this message is about.
     #[prost(string, tag = "1")]
     pub replica: ::prost::alloc::string::String,
     /// Name of its node.
@@ -16623,13 +16732,13 @@ pub struct CreateVolumeBackupResponse {
 pub mod create_volume_backup_response {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum News {
-        /// How far its backup is.
+        /// Progress of the replica's backup.
         #[prost(message, tag = "3")]
         Progress(super::VolumeProgress),
-        /// Its backup is complete.
+        /// The replica's backup is complete.
         #[prost(message, tag = "4")]
         Backup(super::VolumeBackup),
-        /// Its backup failed: the cause, and what to do. The other replicas follow.
+        /// The replica's backup failed. States the cause and the remedy. The remaining replicas are still backed up.
         #[prost(string, tag = "5")]
         Error(::prost::alloc::string::String),
     }
@@ -16638,7 +16747,8 @@ pub mod create_volume_backup_response {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeBackupsRequest {
-    /// Name or id of a service, or the name of a replica such as db.1; empty = all. Also a service that was deleted.
+    /// Name or ID of a service, which can be a deleted one, or the name of a replica such as db.1. If empty, lists all
+    /// backups.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
 }
@@ -16646,7 +16756,7 @@ pub struct ListVolumeBackupsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeBackupsResponse {
-    /// Newest first.
+    /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<VolumeBackup>,
 }
@@ -16657,13 +16767,13 @@ pub struct RestoreVolumeBackupRequest {
     /// Name of the replica, such as db.1. Required.
     #[prost(string, tag = "1")]
     pub replica: ::prost::alloc::string::String,
-    /// Name or id of the node that gets its volumes; empty = the one that has them.
+    /// Name or ID of the node to restore the volumes on. Default: the node that holds them.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
-    /// The newest backup until then; absent = the newest one.
+    /// Restore the latest backup as of this time. Default: the latest backup.
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// This backup, or the only one whose id begins like this; empty = as `at` says.
+    /// ID, or unique ID prefix, of the backup to restore. If empty, `at` selects the backup.
     #[prost(string, tag = "4")]
     pub backup_id: ::prost::alloc::string::String,
 }
@@ -16676,13 +16786,13 @@ pub struct RestoreVolumeBackupResponse {
 pub mod restore_volume_backup_response {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum News {
-        /// The chosen backup. The replica is stopped now.
+        /// The selected backup. The replica is now stopped.
         #[prost(message, tag = "1")]
         Backup(super::VolumeBackup),
-        /// How far it is.
+        /// Progress of the restore.
         #[prost(message, tag = "2")]
         Progress(super::VolumeProgress),
-        /// The volumes are restored, and the replica starts.
+        /// The volumes have been restored, and the replica is starting.
         #[prost(message, tag = "3")]
         Restored(super::VolumesRestored),
     }
@@ -16694,7 +16804,7 @@ pub struct VolumesRestored {
     /// Name of the node.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Volumes of that node with the content that was replaced.
+    /// Volumes on that node that hold the replaced contents.
     #[prost(string, repeated, tag = "2")]
     pub moved_aside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -16721,8 +16831,9 @@ pub mod volume_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Volumes of the nodes' container engines, and their backups. The cluster's settings say where backups are
-    /// (ClusterConfig.volume_backups); without them these calls fail with FAILED_PRECONDITION and the reason NO_REPOSITORY.
+    /// Manages the volumes in the nodes' container engines, and their backups. ClusterConfig.volume_backups specifies where
+    /// backups are stored. If it is not set, calls that need the repository fail with FAILED_PRECONDITION and the reason
+    /// NO_REPOSITORY.
     #[derive(Debug, Clone)]
     pub struct VolumeServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -16792,7 +16903,7 @@ pub mod volume_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The volumes of all nodes that are connected, by name of the node and of the volume.
+        /// Lists the volumes on all connected nodes, sorted by node name and volume name.
         pub async fn list_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumesRequest>,
@@ -16802,7 +16913,8 @@ pub mod volume_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumes", request.into_request()).await
         }
-        /// Deletes a volume with its content. FAILED_PRECONDITION while a container uses it, or a replica has its data there.
+        /// Deletes a volume and its contents. Fails with FAILED_PRECONDITION if a container is using the volume or it holds a
+        /// replica's data.
         pub async fn remove_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveVolumeRequest>,
@@ -16812,9 +16924,9 @@ pub mod volume_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/RemoveVolume", request.into_request()).await
         }
-        /// Creates a volume with the content of another one, on its node or on another one. The content goes through the
-        /// repository of the backups. ALREADY_EXISTS if the node has a volume of this name. The copy goes on when the caller ends
-        /// the call. If it fails, or another master becomes the leader, no new volume is left.
+        /// Copies a volume to a new volume on the same node or another node. The data is transferred through the backup
+        /// repository. Fails with ALREADY_EXISTS if the destination node has a volume with the new name. The copy continues if
+        /// the caller cancels the call. If the copy fails or the leader changes, no new volume is left behind.
         pub async fn copy_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::CopyVolumeRequest>,
@@ -16839,8 +16951,8 @@ pub mod volume_service_client {
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "CopyVolume"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Backs up the volumes of one replica, or of all replicas of a service one after the other. The backup goes on when the
-        /// caller ends the call.
+        /// Backs up the volumes of one replica, or of all replicas of a service, one at a time. The backup continues if the
+        /// caller cancels the call.
         pub async fn create_volume_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateVolumeBackupRequest>,
@@ -16865,7 +16977,7 @@ pub mod volume_service_client {
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "CreateVolumeBackup"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// The backups of one replica, of a service, or all; newest first.
+        /// Lists volume backups, optionally for one service or replica, latest first.
         pub async fn list_volume_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumeBackupsRequest>,
@@ -16875,9 +16987,9 @@ pub mod volume_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumeBackups", request.into_request()).await
         }
-        /// Stops a replica, writes a backup into its volumes and lets it run again, on the node that has them. It goes on when
-        /// the caller ends the call, and under the next leader. If it fails, the replica stays stopped until it is restored again,
-        /// or until ReleaseVolumes.
+        /// Stops a replica, restores a backup into its volumes, and restarts it on the node that holds them. The restore
+        /// continues if the caller cancels the call or the leader changes. If it fails, the replica stays stopped until it is
+        /// restored again or ReleaseVolumes is called.
         pub async fn restore_volume_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreVolumeBackupRequest>,
@@ -16904,7 +17016,7 @@ pub mod volume_service_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
-        /// After a restore has failed: lets the replica run with the volumes as they are now.
+        /// After a failed restore, lets the replica run with the volumes in their current state.
         pub async fn release_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseVolumesRequest>,
@@ -16929,7 +17041,7 @@ pub mod volume_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with VolumeServiceServer.
     #[async_trait]
     pub trait VolumeService: std::marker::Send + std::marker::Sync + 'static {
-        /// The volumes of all nodes that are connected, by name of the node and of the volume.
+        /// Lists the volumes on all connected nodes, sorted by node name and volume name.
         async fn list_volumes(
             &self,
             request: tonic::Request<super::ListVolumesRequest>,
@@ -16937,7 +17049,8 @@ pub mod volume_service_server {
             tonic::Response<super::ListVolumesResponse>,
             tonic::Status,
         >;
-        /// Deletes a volume with its content. FAILED_PRECONDITION while a container uses it, or a replica has its data there.
+        /// Deletes a volume and its contents. Fails with FAILED_PRECONDITION if a container is using the volume or it holds a
+        /// replica's data.
         async fn remove_volume(
             &self,
             request: tonic::Request<super::RemoveVolumeRequest>,
@@ -16951,9 +17064,9 @@ pub mod volume_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Creates a volume with the content of another one, on its node or on another one. The content goes through the
-        /// repository of the backups. ALREADY_EXISTS if the node has a volume of this name. The copy goes on when the caller ends
-        /// the call. If it fails, or another master becomes the leader, no new volume is left.
+        /// Copies a volume to a new volume on the same node or another node. The data is transferred through the backup
+        /// repository. Fails with ALREADY_EXISTS if the destination node has a volume with the new name. The copy continues if
+        /// the caller cancels the call. If the copy fails or the leader changes, no new volume is left behind.
         async fn copy_volume(
             &self,
             request: tonic::Request<super::CopyVolumeRequest>,
@@ -16967,8 +17080,8 @@ pub mod volume_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Backs up the volumes of one replica, or of all replicas of a service one after the other. The backup goes on when the
-        /// caller ends the call.
+        /// Backs up the volumes of one replica, or of all replicas of a service, one at a time. The backup continues if the
+        /// caller cancels the call.
         async fn create_volume_backup(
             &self,
             request: tonic::Request<super::CreateVolumeBackupRequest>,
@@ -16976,7 +17089,7 @@ pub mod volume_service_server {
             tonic::Response<Self::CreateVolumeBackupStream>,
             tonic::Status,
         >;
-        /// The backups of one replica, of a service, or all; newest first.
+        /// Lists volume backups, optionally for one service or replica, latest first.
         async fn list_volume_backups(
             &self,
             request: tonic::Request<super::ListVolumeBackupsRequest>,
@@ -16993,9 +17106,9 @@ pub mod volume_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Stops a replica, writes a backup into its volumes and lets it run again, on the node that has them. It goes on when
-        /// the caller ends the call, and under the next leader. If it fails, the replica stays stopped until it is restored again,
-        /// or until ReleaseVolumes.
+        /// Stops a replica, restores a backup into its volumes, and restarts it on the node that holds them. The restore
+        /// continues if the caller cancels the call or the leader changes. If it fails, the replica stays stopped until it is
+        /// restored again or ReleaseVolumes is called.
         async fn restore_volume_backup(
             &self,
             request: tonic::Request<super::RestoreVolumeBackupRequest>,
@@ -17003,7 +17116,7 @@ pub mod volume_service_server {
             tonic::Response<Self::RestoreVolumeBackupStream>,
             tonic::Status,
         >;
-        /// After a restore has failed: lets the replica run with the volumes as they are now.
+        /// After a failed restore, lets the replica run with the volumes in their current state.
         async fn release_volumes(
             &self,
             request: tonic::Request<super::ReleaseVolumesRequest>,
@@ -17012,8 +17125,9 @@ pub mod volume_service_server {
             tonic::Status,
         >;
     }
-    /// Volumes of the nodes' container engines, and their backups. The cluster's settings say where backups are
-    /// (ClusterConfig.volume_backups); without them these calls fail with FAILED_PRECONDITION and the reason NO_REPOSITORY.
+    /// Manages the volumes in the nodes' container engines, and their backups. ClusterConfig.volume_backups specifies where
+    /// backups are stored. If it is not set, calls that need the repository fail with FAILED_PRECONDITION and the reason
+    /// NO_REPOSITORY.
     #[derive(Debug)]
     pub struct VolumeServiceServer<T> {
         inner: Arc<T>,
