@@ -18,7 +18,7 @@ if [ "$(id -u)" != 0 ]; then
     trap 'echo "Skipped: the tests on separate machines (skein-tests::e2e), because they need root."' EXIT
 fi
 if "$cargo" nextest --version >/dev/null 2>&1; then
-    "$cargo" nextest run "${targets[@]}" ${CI:+--locked --profile ci} --test-threads $((2 * $(nproc))) "$@"
+    "$cargo" nextest run "${targets[@]}" ${CI:+--locked --profile ci} --test-threads $((6 * $(nproc))) "$@"
 else
     "$cargo" test "${targets[@]}" ${CI:+--locked} "$@" -- --test-threads 2
 fi

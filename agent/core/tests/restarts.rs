@@ -114,7 +114,7 @@ fn what_was_interrupted_stays_uncounted_when_the_agent_loses_its_data() {
 fn a_program_that_copes_with_a_killed_child_is_done() {
     for (exit_code, then, message) in [
         (0, Phase::Stopped, "exit code 0, after a child process ran out of memory"),
-        (137, Phase::Failed, "out of memory (exit code 137); given up after 0 restarts"),
+        (137, Phase::Failed, "out of memory (exit code 137); gave up after 0 restarts"),
     ] {
         let mut world =
             World::running(RestartPolicy { max_attempts: Some(0), ..policy(RestartCondition::OnFailure) });

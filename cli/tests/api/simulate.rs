@@ -72,7 +72,10 @@ async fn firings_are_compared_with_the_windows_of_their_series() {
     let other = figures(&simulate(&folder, &format!("{line} --name other.csv --json")).await);
     assert_eq!(other[0]["precision"], 0.0);
     let unknown = simulate(&folder, &format!("{line} --name x --quiet")).await;
-    assert_eq!((unknown.code, unknown.err.as_str()), (64, "skein: @windows.json: there is no \"x\"\n"));
+    assert_eq!(
+        (unknown.code, unknown.err.as_str()),
+        (64, "skein: @windows.json: there is no entry for \"x\"\n")
+    );
 }
 
 #[tokio::test]

@@ -116,7 +116,7 @@ fn preemption() {
     }
     let per_second = f64::from(WANTED) / spent.as_secs_f64();
     println!(
-        "\n5,000 nodes, others give way to {WANTED}: planned and applied in {spent:.0?}, {per_second:.0} per second (target 20,000)"
+        "\n5,000 nodes, others are preempted for {WANTED}: planned and applied in {spent:.0?}, {per_second:.0} per second (target 20,000)"
     );
 }
 

@@ -100,6 +100,7 @@ fn main() -> ExitCode {
         up::one_command_starts_a_secured_cluster_and_another_one_stops_it,
         volumes::a_volume_comes_back_and_moves_to_another_node,
     ];
+    tests.extend(tests![packages::lintian_accepts_the_package].into_iter().map(slow));
     for case in Case::value_variants().iter().copied() {
         for seed in chaos::SEEDS {
             let name = format!("chaos::{case}::seed_{seed}");

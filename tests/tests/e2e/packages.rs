@@ -17,10 +17,15 @@ pub async fn packages_install_upgrade_and_purge() -> Result<()> {
     machine.load_images("sample").await?;
     machine.write("lifecycle.sh", include_str!("packages/lifecycle.sh"))?;
     println!("{}", machine.run("bash lifecycle.sh").await?);
-    let lintian = format!(
-        ". /mnt/variables; lintian --allow-root --fail-on error --suppress-tags {IGNORED_TAGS} /mnt/$old"
-    );
-    machine.run(&lintian).await.map(drop)
+    Ok(())
+}
+
+pub async fn lintian_accepts_the_package() -> Result<()> {
+    let machines = Machines::new()?;
+    build(&machines.shared())?;
+    let lintian = format!("lintian --allow-root --fail-on error --suppress-tags {IGNORED_TAGS}");
+    let machine = machines.add_without_skein("n1", 1).await?;
+    machine.run(&format!(". /mnt/variables; {lintian} /mnt/$old")).await.map(drop)
 }
 
 fn build(output: &Path) -> Result<()> {

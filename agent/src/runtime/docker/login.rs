@@ -266,9 +266,9 @@ mod tests {
         };
         let denied = "pull access denied for web";
         let said = login("a.example", false).explain(denied);
-        assert!(said.starts_with(denied) && said.contains(": docker login a.example there"), "{said}");
+        assert!(said.starts_with(denied) && said.contains("run docker login a.example on"), "{said}");
         let said = login(HUB, true).explain(denied);
-        assert!(said.contains(": docker login there") && said.contains("credsStore"), "{said}");
+        assert!(said.contains("run docker login on") && said.contains("credsStore"), "{said}");
         assert_eq!(login(HUB, true).explain("manifest unknown"), "manifest unknown");
         let of_cluster = RegistryLogin::parse("ann:s:1\n").unwrap();
         let login = Login::of_cluster("a.example:5000/web", &of_cluster);

@@ -149,7 +149,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "deploy: { resources: { limits: { memory: 1M } } }",
-        "4:46: services.web.deploy.resources.limits.memory: at least 6291456 (6 MiB), Docker's minimum",
+        "4:46: services.web.deploy.resources.limits.memory: must be at least 6291456 (6 MiB), Docker's minimum",
     ),
     (
         "depends_on: { web: { condition: healthy } }",

@@ -84,13 +84,13 @@ fn who_asks_for_containers_one_by_one_is_told_what_there_is() {
             "",
             Some("command: tasks.agent resolves to nodes, not to containers: port 9001"),
         ),
-        ("command: -H tcp://tasks.shop_agent:9001", "9001", Some("command: tasks.shop_agent has")),
+        ("command: -H tcp://tasks.shop_agent:9001", "9001", Some("command: tasks.shop_agent resolves")),
         (
             "environment: { SEEDS: tasks.agent }",
             "",
             Some("environment: tasks.agent resolves to nodes, not to containers: a port"),
         ),
-        ("entrypoint: [x, 'tasks.other:1']", "", Some("entrypoint: tasks.other has")),
+        ("entrypoint: [x, 'tasks.other:1']", "", Some("entrypoint: tasks.other resolves")),
         ("command: -H tcp://tasks.agent:9001", published, None),
         ("environment: { SEEDS: tasks.agent }", published, None),
         (

@@ -120,8 +120,8 @@ fn what_cannot_be_is_named() {
         (POLICY, bad("yesterday,1"), 1.0, "series.csv:5: \"yesterday\" is not a time"),
         (POLICY, bad("1,2,3"), 1.0, "series.csv:5: 3 columns, but the first row has 2"),
         (POLICY, "t,v\n".to_owned(), 1.0, "series.csv:1: no row has a time and a number"),
-        (POLICY, good.clone(), 0.0, "--capacity-per-instance: 0 is not"),
-        (POLICY, good.clone(), f64::NAN, "--capacity-per-instance: NaN is not"),
+        (POLICY, good.clone(), 0.0, "--capacity-per-instance: 0 must be greater than 0"),
+        (POLICY, good.clone(), f64::NAN, "--capacity-per-instance: NaN must be greater than 0"),
         (
             "targets: { load: 0 }\n",
             good.clone(),

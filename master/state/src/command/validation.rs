@@ -94,7 +94,7 @@ pub(crate) fn refuse(found: Violations) -> Result<(), Rejection> {
 pub(crate) fn replicas(count: u32) -> Violations {
     let mut found = Violations::default();
     if count > MAX_REPLICAS {
-        let description = format!("{count} is more than the limit of {MAX_REPLICAS}");
+        let description = format!("{count} exceeds the limit of {MAX_REPLICAS}");
         found.add("spec.mode.replicated.replicas", description);
     }
     found
@@ -258,7 +258,7 @@ mod tests {
         for (kind, answer) in [
             (
                 CommandKind::ScaleService { id, expected: None, replicas: 100_001, stops: true },
-                "invalid: spec.mode.replicated.replicas: 100001 is more than the limit of 100000",
+                "invalid: spec.mode.replicated.replicas: 100001 exceeds the limit of 100000",
             ),
             (
                 CommandKind::RegisterNode {

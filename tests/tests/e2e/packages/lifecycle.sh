@@ -153,6 +153,8 @@ dpkg --purge skein >/dev/null
 
 step "install and remove the tarball"
 sh -c 'tar -C /tmp -xzf /mnt/skein-*.tar.gz && /tmp/skein-*/install.sh' >/dev/null
+# The shell remembers where the package had its binaries.
+hash -r
 systemctl start skein-master skein-agent
 until_ok "the node joins" node_is_ready
 sh -c '/tmp/skein-*/install.sh --uninstall' >/dev/null

@@ -302,9 +302,9 @@ fn an_explanation_tells_what_decides_among_equals() {
         told,
         [
             "",
-            "tie: the node with the lower id is chosen",
             "the node is busier",
-            "the node runs more instances"
+            "the node runs more instances",
+            "tie: the node with the lower id is chosen"
         ]
     );
     let busier = explained.best.last().expect("the busy one");
