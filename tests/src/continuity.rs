@@ -76,13 +76,7 @@ pub struct Taken {
 pub async fn run(cluster: &Deployment, steps: &[Step], shape: Shape) -> Result<(Vec<Taken>, Counts)> {
     deploy(cluster, "v1", "start-first").await?;
     ready(cluster, REPLICAS, "v1").await?;
-    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:{PORT}")).collect();
-    for edge in &edges {
-        wait::until("every node serves the published port", LIMIT, async || {
-            crate::http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
-        })
-        .await?;
-    }
+    let edges = cluster.published(PORT).await?;
     let traffic = Traffic::start(&edges, shape);
     let mut all = Vec::new();
     for step in steps {

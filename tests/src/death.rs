@@ -42,13 +42,7 @@ pub struct Death {
 /// When the service does not start, or a node never removes an endpoint.
 pub async fn measure(cluster: &Deployment, kills: usize, shape: Shape) -> Result<(Vec<Death>, Counts)> {
     deploy(cluster, kills + LEFT).await?;
-    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:{PORT}")).collect();
-    for edge in &edges {
-        wait::until("every node serves the published port", LIMIT, async || {
-            http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
-        })
-        .await?;
-    }
+    let edges = cluster.published(PORT).await?;
     let traffic = Traffic::start(&edges, shape);
     let mut deaths = Vec::new();
     let mut victims = cluster.ready(SERVICE, kills + LEFT, LIMIT).await?;

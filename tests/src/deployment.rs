@@ -17,6 +17,7 @@ use skein_proto::v1::{Instance, Liveness};
 use crate::{
     client::Client,
     docker::Container,
+    http,
     machines::{Machine, Machines, SHARED, Unit, join_token},
     process,
     status::{self, show_nodes},
@@ -188,6 +189,18 @@ impl Deployment {
     #[must_use]
     pub fn ingresses(&self) -> Vec<String> {
         self.agents.iter().map(|agent| agent.machine.address()).collect()
+    }
+
+    /// Waits until every node serves HTTP on this published port, and returns these addresses.
+    pub async fn published(&self, port: u16) -> Result<Vec<String>> {
+        let addresses: Vec<_> = self.agents.iter().map(|agent| address(agent, port)).collect();
+        for address in &addresses {
+            wait::until("every node serves the published port", FORM_LIMIT, async || {
+                http::get(address, "/").await.map_err(|error| format!("{error:#}"))
+            })
+            .await?;
+        }
+        Ok(addresses)
     }
 
     /// Returns the `/metrics` address of each agent.

@@ -19,7 +19,7 @@ pub(super) async fn remove(runtime: Arc<dyn ContainerRuntime>, cluster: ClusterI
         match remove_of(&*runtime, Owner { cluster, node }).await {
             Ok(0) => {}
             Ok(containers) => {
-                tracing::info!(%node, containers, "removed the containers of a previous node identity")
+                tracing::info!(%node, containers, "removed the containers of a previous node identity");
             }
             Err(error) => {
                 let error = &error as &dyn std::error::Error;

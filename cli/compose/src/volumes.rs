@@ -117,7 +117,7 @@ fn tmpfs(item: &Field<'_>, report: &mut Report) -> Option<Mount> {
             Some(("mode", mode)) => match u32::from_str_radix(mode, 8) {
                 Ok(mode) => options.mode = mode,
                 Err(_) => {
-                    item.error(report, format!("{mode:?} is not a valid mode: use a value such as 1777"))
+                    item.error(report, format!("{mode:?} is not a valid mode: use a value such as 1777"));
                 }
             },
             _ => item.warn(report, format!("the option {option} is ignored")),

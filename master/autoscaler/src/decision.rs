@@ -77,7 +77,7 @@ impl fmt::Display for Decision {
             Reason::Off => return f.write_str(": autoscaling is off"),
             Reason::Woken => f.write_str(": requests are waiting for it")?,
             Reason::MetricsBroken => {
-                f.write_str(": scale-down is suspended while a metric is unavailable")?
+                f.write_str(": scale-down is suspended while a metric is unavailable")?;
             }
             Reason::Within | Reason::Limited(_) => {}
         }

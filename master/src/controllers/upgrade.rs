@@ -49,7 +49,7 @@ async fn raise(store: &Store, level: Level) {
     match store.propose(command).await {
         Ok(_) => tracing::info!(%level, version = level.version(), "all masters are upgraded"),
         Err(error) => {
-            tracing::debug!(error = &error as &dyn Error, "the feature level has not been raised yet")
+            tracing::debug!(error = &error as &dyn Error, "the feature level has not been raised yet");
         }
     }
 }

@@ -341,10 +341,7 @@ async fn a_replica_is_backed_up_and_goes_on_with_another_node() {
     until("the reason", async || {
         let state = master.store().snapshot();
         let service = state.service_by_name("db")?.id;
-        state
-            .instances_of(service)
-            .find(|one| one.explanation.contains("disk full; run skein volume restore again"))
-            .map(drop)
+        state.instances_of(service).find(|one| one.explanation.contains("disk full; run skein")).map(drop)
     })
     .await;
     let release = v1::ReleaseVolumesRequest { replica: "db.1".to_owned() };

@@ -10,7 +10,6 @@ use anyhow::{Result, ensure};
 use skein_proto::v1::{self, ListDecisionsRequest, autoscale_service_client::AutoscaleServiceClient};
 use skein_tests::{
     deployment::{Deployment, Options},
-    http,
     traffic::{Shape, Traffic},
     wait, warnings,
 };
@@ -32,14 +31,7 @@ async fn start(masters: usize) -> Result<(Deployment, Vec<String>)> {
     let cluster = Deployment::start(masters, 3, &Options::default()).await?;
     let file = cluster.example("autoscale.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "autoscale"]).await?;
-    let ingresses = cluster.ingresses();
-    let edges: Vec<String> = ingresses.iter().map(|address| format!("{address}:8088")).collect();
-    for edge in &edges {
-        wait::until("every node serves the published port", LIMIT, async || {
-            http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
-        })
-        .await?;
-    }
+    let edges = cluster.published(8088).await?;
     Ok((cluster, edges))
 }
 

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
     deployment::{Deployment, Options},
-    http, tools,
+    tools,
     traffic::{Shape, Traffic},
     wait, warnings,
     watch::{Watcher, is_ready},
@@ -124,13 +124,7 @@ pub async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
     let before = cluster.containers().await?;
 
     // A new version replaces one instance after the other.
-    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:8080")).collect();
-    for edge in &edges {
-        wait::until("every node serves the published port", LIMIT, async || {
-            http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
-        })
-        .await?;
-    }
+    let edges = cluster.published(8080).await?;
     let watcher = Watcher::start(Arc::clone(&cluster.client), 3, 0, "shop_web");
     wait::until("the watch has begun", LIMIT, async || {
         let ready = watcher.instances().values().filter(|instance| is_ready(instance)).count();

@@ -9,7 +9,6 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, Options},
-    http,
     status::show_instances,
     traffic::{Shape, Traffic},
     wait,
@@ -41,13 +40,7 @@ pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
     for (service, _) in SERVICES {
         runs(&cluster, service, "skein-sample:v1", &nodes).await?;
     }
-    let edges: Vec<String> = cluster.ingresses().iter().map(|address| format!("{address}:8080")).collect();
-    for edge in &edges {
-        wait::until("every node serves the published port", LIMIT, async || {
-            http::get(edge, "/").await.map_err(|error| format!("{error:#}"))
-        })
-        .await?;
-    }
+    let edges = cluster.published(8080).await?;
     // In mode tcp a persistent connection ends with its instance, so the test uses none.
     let traffic = Traffic::start(&edges, Shape { kept: 0, per_second: 0, fresh_per_second: 200 });
     let watcher = Watcher::start(Arc::clone(&cluster.client), 1, 0, EDGE);

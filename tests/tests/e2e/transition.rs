@@ -11,7 +11,6 @@ use skein_proto::v1::PortSpec;
 use skein_tests::{
     client::{Client, reason},
     deployment::{Deployment, Options},
-    http,
     machines::{SHARED, Unit},
     process,
     spec::service,
@@ -31,13 +30,7 @@ async fn serve(cluster: &Deployment) -> Result<Traffic> {
     spec.ports.push(PortSpec { container_port: 8080, published_port: PORT.into(), ..PortSpec::default() });
     cluster.client.apply(spec).await?;
     cluster.ready("web", 2, LIMIT).await?;
-    let edges: Vec<_> = cluster.ingresses().iter().map(|address| format!("{address}:{PORT}")).collect();
-    for edge in &edges {
-        wait::until("every node serves the published port", LIMIT, async || {
-            http::get(edge, "/").await.map(drop).map_err(|error| format!("{error:#}"))
-        })
-        .await?;
-    }
+    let edges = cluster.published(PORT).await?;
     Ok(Traffic::start(&edges, SHAPE))
 }
 
