@@ -95,6 +95,7 @@ drop_unsynced_writes() {
     perl -e 'open(my $fs, "<", $ARGV[0]) or die $!; my $flags = pack("I", 2); ioctl($fs, 0x8004587d, $flags) or die $!' "$1"
 }
 
+# A process outside of the machine that has one of its files open, such as a profiler, delays this.
 disks_are_detached() { ! grep -qsF "$machine" /sys/block/loop*/loop/backing_file; }
 
 # Runs in the new root directory at the first boot. Of the host's services, only the journal and Docker's socket remain.
@@ -213,8 +214,8 @@ supervise() {
 
 clean_up() {
     retry remove_cgroups
-    retry disks_are_detached
     rm -rf --one-file-system "$set"
+    retry disks_are_detached
 }
 
 # Runs as the first process of a new PID namespace. Its parent stays outside of the machine's cgroups: with cgroup v2,
