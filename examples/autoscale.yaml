@@ -5,7 +5,7 @@
 #   skein autoscale explain autoscale_web
 x-sample: &sample
   image: ${IMAGE:-skein-sample}:${TAG:-v1}
-  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
+  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 10s, retries: 3 }
 
 services:
   # One instance per 20 requests per second. The timings are aggressive so that you see results quickly. By

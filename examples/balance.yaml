@@ -5,7 +5,7 @@
 #   skein balance
 x-sample: &sample
   image: ${IMAGE:-skein-sample}:${TAG:-v1}
-  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
+  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 10s, retries: 3 }
 
 services:
   # Balances individual requests. A slow instance receives fewer, and one that keeps failing is ejected temporarily.

@@ -9,7 +9,7 @@
 services:
   web:
     image: ${IMAGE:-skein-sample}:${TAG:-v1}
-    healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
+    healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 10s, retries: 3 }
     ports: ["8084:8080"]
     deploy: { replicas: 4, update_config: { order: start-first } }
     x-skein:

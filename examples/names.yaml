@@ -5,7 +5,7 @@
 #   skein exec names_asker /skein-sample resolve web
 x-sample: &sample
   image: ${IMAGE:-skein-sample}:${TAG:-v1}
-  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
+  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 10s, retries: 3 }
 
 services:
   # The name web resolves to a stable virtual address. The balancer on the client's node listens on that

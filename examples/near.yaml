@@ -5,7 +5,7 @@
 #   curl http://any-node:8086/            # served by an instance on that node
 x-sample: &sample
   image: ${IMAGE:-skein-sample}:${TAG:-v1}
-  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
+  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 10s, retries: 3 }
 
 services:
   # One instance on every node. The agent that receives a request writes a JSON line to its access log.

@@ -7,7 +7,7 @@ services:
   web:
     image: ${IMAGE:-skein-sample}:${TAG:-v1}
     ports: [8080]
-    healthcheck: { test: [CMD, /skein-sample, --healthcheck], interval: 1s, timeout: 2s, retries: 3, start_period: 2s }
+    healthcheck: { test: [CMD, /skein-sample, --healthcheck], interval: 1s, timeout: 10s, retries: 3, start_period: 2s }
     deploy:
       replicas: 6
       update_config:

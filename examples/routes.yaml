@@ -8,7 +8,7 @@
 #   curl --cacert shop.crt --connect-to ::any-node: https://shop.example/
 x-sample: &sample
   image: ${IMAGE:-skein-sample}:${TAG:-v1}
-  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 2s, retries: 3 }
+  healthcheck: { test: ["CMD", "/skein-sample", "--healthcheck"], interval: 1s, timeout: 10s, retries: 3 }
 
 services:
   # All requests for shop.example that do not match a longer path. http:// is redirected to https://.

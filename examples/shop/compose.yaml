@@ -10,7 +10,7 @@ x-sample: &sample
   healthcheck:
     test: ["CMD", "/skein-sample", "--healthcheck"]
     interval: 2s
-    timeout: 2s
+    timeout: 10s
     retries: 3
   stop_grace_period: 10s
 

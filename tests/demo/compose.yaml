@@ -10,7 +10,7 @@ services:
     healthcheck:
       test: ["CMD", "/skein-sample", "--healthcheck"]
       interval: 1s
-      timeout: 2s
+      timeout: 10s
       retries: 3
     stop_grace_period: 5s
     deploy:

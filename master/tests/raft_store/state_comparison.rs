@@ -14,7 +14,9 @@ use crate::harness::{Cluster, patiently, register};
 
 /// Three masters with snapshots, at the level of this build.
 async fn start() -> Cluster {
-    let cluster = Cluster::start_with(3, |options| options.timing.snapshot_every = 50).await;
+    // The writes below cause exactly one snapshot. A second one, still being written when its master stops, would
+    // supersede the falsified one.
+    let cluster = Cluster::start_with(3, |options| options.timing.snapshot_every = 80).await;
     let raise = CommandKind::RaiseLevel { level: Level::NEWEST };
     let leader = cluster.leader().await;
     cluster.store(leader).propose(Command::by(Actor::User, raise)).await.unwrap();

@@ -46,6 +46,8 @@ pub async fn a_node_that_returns_in_time_restarts_its_instances_in_place() -> Re
         if is_orderly {
             node.reboot().await?;
         } else {
+            // Docker does not sync a container's state. If it lost the last start, the agent would repeat that attempt.
+            node.run("sync").await?;
             node.power_off().await?;
             node.boot().await?;
         }
