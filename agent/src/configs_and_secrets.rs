@@ -10,17 +10,19 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs,
+    io::{self, Write as _},
     os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use skein_agent_core::RuntimeError;
 use skein_common::{ConfigId, InstanceId, NodeId, config::ConfigMount};
 use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
-use skein_shell::durable_file;
+use skein_shell::durable_file::StagedFile;
 use tokio::{sync::watch, task, time::timeout};
 
 use crate::{
@@ -205,25 +207,24 @@ impl Files {
 
 impl Shared {
     fn write(&self, folder: &Path, id: ConfigId, mount: &ConfigMount, content: &[u8]) -> io::Result<()> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         let name = variant(id, mount);
         fs::create_dir_all(folder)?;
         // Written under another name first, with its owner and mode, so that the final name always belongs to a
         // complete file.
-        let beside = format!("{name}.made");
-        durable_file::replace(folder, &beside, content)?;
-        let path = folder.join(&beside);
+        let staged = StagedFile::create(folder.join(format!("{name}.made")), 0o600)?;
+        staged.file().write_all(content)?;
         let owner = (mount.uid, mount.gid);
         let own = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         if owner != own {
-            chown(&path, Some(mount.uid), Some(mount.gid))?;
+            chown(staged.path(), Some(mount.uid), Some(mount.gid))?;
         }
-        fs::set_permissions(&path, fs::Permissions::from_mode(mount.permissions()))?;
-        fs::rename(&path, folder.join(name))
+        staged.file().set_permissions(fs::Permissions::from_mode(mount.permissions()))?;
+        staged.commit(&folder.join(name))
     }
 
     fn remove_others(&self, homes: &BTreeSet<String>) -> io::Result<()> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         let secrets = self.secrets.as_ref().map(|secrets| secrets.path().join(SECRETS));
         // A failure with one folder leaves no secrets in the other.
         let removed = [secrets.as_ref(), self.folder.as_ref()].map(|folder| match folder {

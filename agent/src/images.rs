@@ -12,10 +12,11 @@ use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::statvfs;
 use skein_agent_core::image_cleanup::{PulledImages, with_tag};
 use skein_shell::{
@@ -69,7 +70,7 @@ impl Pulls {
     }
 
     fn lock(&self) -> MutexGuard<'_, PulledImages> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,14 +8,9 @@
 mod grpc;
 mod http;
 
-use std::{
-    collections::BTreeMap,
-    io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_agent_core::{ProbeOutcome, ProbeResult, ProbeRun, RuntimeError};
 use skein_common::{
     InstanceId,
@@ -133,7 +128,7 @@ impl Prober {
     }
 
     fn hanging(&self) -> MutexGuard<'_, Hanging> {
-        self.shared.hanging.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.hanging.lock()
     }
 }
 

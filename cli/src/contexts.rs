@@ -5,9 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{OpenOptions, Permissions},
     io::{self, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -16,6 +14,7 @@ use serde_json::{Value, json};
 use skein_common::{Timestamp, access::Digest};
 use skein_compose::suggest;
 use skein_output::{Column, Row, column};
+use skein_shell::durable_file::StagedFile;
 
 use crate::{failure::Failure, files, masters::parse_address};
 
@@ -198,18 +197,9 @@ pub fn save(path: &Path, contexts: &Contexts) -> Result<(), Failure> {
     // The file is replaced atomically, so that another process never reads half of it.
     let fresh = path.with_extension("toml.new");
     let is_secret = contexts.contexts.values().any(|context| context.token.is_some());
-    write(&fresh, &text, is_secret).map_err(|error| wrong(&error))?;
-    std::fs::rename(&fresh, path).map_err(|error| wrong(&error))
-}
-
-fn write(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
-    let mode = if is_secret { 0o600 } else { 0o666 };
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
-    if is_secret {
-        // An interrupted command may have left the file with other permissions.
-        file.set_permissions(Permissions::from_mode(mode))?;
-    }
-    file.write_all(text.as_bytes())
+    let staged =
+        StagedFile::create(fresh, if is_secret { 0o600 } else { 0o666 }).map_err(|error| wrong(&error))?;
+    staged.file().write_all(text.as_bytes()).and_then(|()| staged.commit(path)).map_err(|error| wrong(&error))
 }
 
 pub struct ContextRow {
@@ -246,6 +236,8 @@ impl Row for ContextRow {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     fn context(master: &str, pin: Option<&str>, token: Option<&str>) -> Context {

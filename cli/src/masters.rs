@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use skein_common::backoff::Backoff;
 use skein_output::text::exact_duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status, transport::Endpoint};
@@ -322,7 +323,7 @@ impl<'a> Search<'a> {
         if round_is_over {
             let jitter = 0.5 + rand::random::<f64>() / 2.0;
             sleep(asked.unwrap_or(self.pause).min(LONGEST_PAUSE).mul_f64(jitter).min(self.left())).await;
-            self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+            self.pause = Backoff { initial: FIRST_PAUSE, max: LONGEST_PAUSE }.next(self.pause);
         }
         Ok(())
     }

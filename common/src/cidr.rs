@@ -4,14 +4,12 @@
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// See the module.
+/// An IP address range without host bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Cidr {
-    network: IpAddr,
-    prefix: u8,
-}
+pub struct Cidr(IpNet);
 
 /// Why a string is not a valid address range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,22 +23,7 @@ pub enum InvalidCidr {
 impl Cidr {
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        masked(address.to_canonical(), self.prefix) == Some(self.network)
-            && address.to_canonical().is_ipv4() == self.network.is_ipv4()
-    }
-}
-
-/// `None` = the prefix is longer than the address.
-fn masked(address: IpAddr, prefix: u8) -> Option<IpAddr> {
-    match address {
-        IpAddr::V4(address) => {
-            let mask = u32::MAX.checked_shl(32_u32.checked_sub(prefix.into())?).unwrap_or(0);
-            Some(IpAddr::V4((address.to_bits() & mask).into()))
-        }
-        IpAddr::V6(address) => {
-            let mask = u128::MAX.checked_shl(128_u32.checked_sub(prefix.into())?).unwrap_or(0);
-            Some(IpAddr::V6((address.to_bits() & mask).into()))
-        }
+        self.0.contains(&address.to_canonical())
     }
 }
 
@@ -55,15 +38,14 @@ impl FromStr for Cidr {
         let address: IpAddr = address.parse().map_err(|_| InvalidCidr::Form)?;
         let whole = if address.is_ipv4() { 32 } else { 128 };
         let prefix = prefix.map_or(Ok(whole), str::parse).map_err(|_| InvalidCidr::Form)?;
-        let network = masked(address, prefix).ok_or(InvalidCidr::Form)?;
-        let range = Self { network, prefix };
-        if network == address { Ok(range) } else { Err(InvalidCidr::Beyond(range)) }
+        let range = Self(IpNet::new(address, prefix).map_err(|_| InvalidCidr::Form)?.trunc());
+        if range.0.addr() == address { Ok(range) } else { Err(InvalidCidr::Beyond(range)) }
     }
 }
 
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.network, self.prefix)
+        write!(f, "{}", self.0)
     }
 }
 

@@ -8,7 +8,9 @@
 
 pub mod access;
 pub mod alert;
+pub mod amount;
 pub mod assignment;
+pub mod backoff;
 pub mod batches;
 pub mod cidr;
 pub mod cluster;
@@ -29,6 +31,7 @@ pub mod omit_defaults;
 pub mod placeholder;
 pub mod placement;
 pub mod pool;
+pub mod random;
 pub mod resources;
 pub mod rollout;
 pub mod service;

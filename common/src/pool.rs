@@ -15,7 +15,10 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, PoolId, Resources, Revision, Timestamp, node::Platform, placement::GenericResource};
+use crate::{
+    NodeId, PoolId, Resources, Revision, Timestamp, backoff::Backoff, node::Platform,
+    placement::GenericResource,
+};
 
 /// The label that holds the provider's name for a node.
 pub const PROVIDER_ID_LABEL: &str = "io.skein.provider-id";
@@ -321,8 +324,8 @@ impl PoolPace {
     /// Backoff after this many consecutive failures.
     #[must_use]
     pub fn backoff(&self, failures: u32) -> Duration {
-        let first = self.backoff.unwrap_or(Self::DEFAULT_BACKOFF);
-        first.saturating_mul(1 << failures.saturating_sub(1).min(6))
+        let initial = self.backoff.unwrap_or(Self::DEFAULT_BACKOFF);
+        Backoff { initial, max: initial.saturating_mul(64) }.after(failures.max(1))
     }
 
     #[must_use]

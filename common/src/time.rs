@@ -21,6 +21,13 @@ impl Timestamp {
         Self(unix_ms)
     }
 
+    /// Parses a time such as `2026-11-23T15:01:01.007123456Z`, with millisecond precision. Returns `None` for an invalid
+    /// time and for one before 1970, such as `0001-01-01T00:00:00Z`, which Docker uses for "never".
+    #[must_use]
+    pub fn parse_rfc3339(text: &str) -> Option<Self> {
+        u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok().map(Self)
+    }
+
     #[must_use]
     pub const fn unix_ms(self) -> u64 {
         self.0
@@ -52,26 +59,10 @@ impl Sub<Duration> for Timestamp {
 }
 
 impl fmt::Display for Timestamp {
-    /// RFC 3339 in UTC with milliseconds (civil-from-days after Howard Hinnant).
+    /// RFC 3339 in UTC with milliseconds. Times after the year 9999 are clamped.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, ms) = (self.0 / 1000, self.0 % 1000);
-        let (days, second) = (seconds / 86_400, seconds % 86_400);
-        let shifted = days + 719_468;
-        let era = shifted / 146_097;
-        let day_of_era = shifted % 146_097;
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted_month = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-        let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-        let year = year_of_era + era * 400 + u64::from(month <= 2);
-        write!(
-            f,
-            "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{ms:03}Z",
-            second / 3600,
-            second / 60 % 60,
-            second % 60
-        )
+        let time = i64::try_from(self.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        write!(f, "{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
     }
 }
 
@@ -95,5 +86,32 @@ mod tests {
         let (early, late) = (Timestamp::from_unix_ms(5), Timestamp::from_unix_ms(9));
         assert_eq!(early.since(late), Duration::ZERO);
         assert_eq!(late.since(early), Duration::from_millis(4));
+    }
+
+    #[test]
+    fn parses_docker_timestamps() {
+        for (text, unix_ms) in [
+            ("1970-01-01T00:00:00Z", Some(0)),
+            ("2000-02-29T00:00:00.5Z", Some(951_782_400_500)),
+            ("2026-11-23T15:01:01.007123456Z", Some(1_795_446_061_007)),
+            ("2026-11-23T16:01:01.007+01:00", Some(1_795_446_061_007)),
+            ("2026-11-23T10:31:01.007-04:30", Some(1_795_446_061_007)),
+            ("0001-01-01T00:00:00Z", None),
+            ("2026-13-01T00:00:00Z", None),
+            ("2026-11-23T24:00:00Z", None),
+            ("", None),
+            ("T", None),
+            ("ünlesbarTZ", None),
+        ] {
+            assert_eq!(Timestamp::parse_rfc3339(text).map(Timestamp::unix_ms), unix_ms, "{text}");
+        }
+    }
+
+    #[test]
+    fn printing_and_parsing_round_trip() {
+        for unix_ms in [0, 1, 951_782_399_999, 1_709_164_800_000, 1_795_446_061_007, 4_102_444_800_000] {
+            let at = Timestamp::from_unix_ms(unix_ms);
+            assert_eq!(Timestamp::parse_rfc3339(&at.to_string()), Some(at));
+        }
     }
 }

@@ -9,14 +9,10 @@
 pub mod exec;
 pub mod logs;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::NodeId;
-use skein_master_consensus::clock;
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
@@ -58,7 +54,7 @@ impl<S> AgentStreams<S> {
     }
 
     fn awaited(&self) -> MutexGuard<'_, HashMap<String, (NodeId, oneshot::Sender<S>)>> {
-        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
+        self.awaited.lock()
     }
 
     /// Requests a stream from the node's agent. `ask` puts the request with this id in the session's inbox, and returns
@@ -72,7 +68,7 @@ impl<S> AgentStreams<S> {
         ask: impl FnOnce(&Mailbox, String) -> bool,
     ) -> Result<AwaitedStream<S>, NotOpened> {
         let session = node.and_then(|node| self.sessions.of(node)).ok_or(NotOpened::NotConnected)?;
-        let id = format!("{:016x}", clock::random());
+        let id = format!("{:016x}", rand::random::<u64>());
         let (sender, opened) = oneshot::channel();
         self.awaited().insert(id.clone(), (session.node, sender));
         let stream = AwaitedStream { streams: self.clone(), id: id.clone(), opened };

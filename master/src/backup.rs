@@ -16,9 +16,10 @@ use std::{
     error::Error,
     io::{self, Cursor, Write},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     Timestamp,
     service::{Calendar, Schedule},
@@ -120,7 +121,7 @@ impl Backups {
     }
 
     fn history(&self) -> MutexGuard<'_, BackupHistory> {
-        self.0.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.history.lock()
     }
 
     /// Writes a backup of this state; blocking.
@@ -218,7 +219,7 @@ impl Backups {
     }
 
     fn save_to_folder(&self, folder: &Path) -> Result<Header, SaveError> {
-        let _only_one = self.0.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _only_one = self.0.saving.lock();
         let state = self.0.store.snapshot();
         let header = self.header(&state, true);
         let key = self.0.security.key_of(state.access());

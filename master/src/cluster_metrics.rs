@@ -50,6 +50,7 @@ impl ClusterMetrics {
             LoadSums::of(recent.iter().map(|(node, reports)| (*node, reports.iter().map(AsRef::as_ref))));
         let tally = history.counters();
         let facts = ClusterFacts {
+            certificate_expiry: skein_security::certificate::expiry,
             now,
             state: &state,
             hosts: &usage.hosts(),

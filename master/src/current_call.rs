@@ -3,8 +3,9 @@
 //! Invariant: the context is set for every call that passed the access check (`server/access_check.rs`), and only while
 //! its handler runs. Code outside a call, such as the leader's controllers, has no context.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skein_common::{NodeId, access::Caller};
 
 tokio::task_local! {
@@ -28,7 +29,7 @@ impl Call {
     /// Returns the object once, after the call.
     #[must_use]
     pub fn take_object(&self) -> String {
-        std::mem::take(&mut self.object.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.object.lock())
     }
 }
 
@@ -55,6 +56,6 @@ pub fn node() -> Option<NodeId> {
 /// Records what the current call changes.
 pub fn changes(object: impl FnOnce() -> String) {
     let _outside = CALL.try_with(|call| {
-        *call.object.lock().unwrap_or_else(PoisonError::into_inner) = object();
+        *call.object.lock() = object();
     });
 }

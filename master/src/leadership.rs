@@ -10,7 +10,6 @@ use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::ClusterId;
 use skein_master_consensus::{
-    clock,
     shared::Shared,
     store::{MemberNode, MembershipError, Store},
 };
@@ -387,7 +386,7 @@ async fn form_cluster(store: &Store) -> ClusterId {
         if let Some(id) = store.snapshot().cluster_id() {
             return id;
         }
-        let id = ClusterId::from_random(clock::random());
+        let id = ClusterId::from_random(rand::random());
         let kind = CommandKind::FormCluster { id, level: upgrade::common_level(&store.versions().await) };
         let actor = Actor::Controller("leader".to_owned());
         let command = Command::by(actor, kind);

@@ -11,12 +11,13 @@ use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::server::Acceptor;
 use skein_common::access::Digest;
 use skein_security::{issue_certificates::key_digest, tls::ApiServer};
@@ -139,7 +140,7 @@ struct UnfinishedHandshake {
 
 impl Handshakes {
     fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn begin(&self, client: IpAddr) -> Option<UnfinishedHandshake> {

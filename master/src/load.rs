@@ -6,10 +6,11 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     NodeId, ServiceId,
     load::{LoadReport, ServiceLoad},
@@ -30,7 +31,7 @@ type Reports = VecDeque<Arc<LoadReport>>;
 
 impl LoadStore {
     fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Reports>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Stores the report of one heartbeat and returns it for sharing.

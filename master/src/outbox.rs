@@ -6,12 +6,13 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures_util::Stream;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -73,7 +74,7 @@ impl<T: Send> Outbox<T> {
 
     /// Closes the stream with this error, after the queued messages.
     pub fn finish(self, error: CallError) {
-        *self.last_word.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.into());
+        *self.last_word.lock() = Some(error.into());
     }
 }
 
@@ -83,7 +84,7 @@ impl<T> Stream for Delivery<T> {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.queue.poll_recv(context).map(|message| match message {
             Some(message) => Some(Ok(*message)),
-            None => self.last_word.lock().unwrap_or_else(PoisonError::into_inner).take().map(Err),
+            None => self.last_word.lock().take().map(Err),
         })
     }
 }

@@ -15,18 +15,19 @@ use std::{
     net::IpAddr,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime},
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use skein_common::{Timestamp, access::Digest};
-use skein_master_consensus::clock::{self, Beginning};
 use skein_master_state::access::AccessState;
 use skein_security::{ClusterKey, TokenText, Trust, connect::TlsClients, sealing, tls::ApiServer};
+use skein_shell::clock::{self, Beginning};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -189,7 +190,7 @@ impl Security {
     /// On any error, this master does not have the key.
     pub fn store_next(&self, key: ClusterKey, access: &AccessState) -> Result<(), KeyChangeError> {
         let Some(keys) = &self.0 else { return Err(KeyChangeError::Unrelated) };
-        let files = keys.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = keys.files.lock();
         let ring = KeyRing::clone(&keys.ring.load());
         if key.former_pins().next().is_none_or(|former| ring.with_pin(former).is_none()) {
             return Err(KeyChangeError::Unrelated);
@@ -207,7 +208,7 @@ impl Security {
     /// Describes the step that this master could not perform.
     pub fn follow(&self, access: &AccessState) -> Result<(), KeyChangeError> {
         let Some(keys) = &self.0 else { return Ok(()) };
-        let files = keys.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = keys.files.lock();
         if access.unlock_key.is_some() {
             disable_core_dumps();
         }
@@ -232,7 +233,7 @@ impl Security {
     /// The operator's file with the cluster key, and the one of this master that will have the next key.
     #[must_use]
     pub fn given_key_file(&self) -> Option<(PathBuf, PathBuf)> {
-        let files = self.0.as_ref()?.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = self.0.as_ref()?.files.lock();
         Some((files.given.clone()?, files.data_dir.join(KEY_FILE)))
     }
 
@@ -260,7 +261,7 @@ impl Security {
     /// Notes a call without TLS in a cluster that is being secured.
     pub fn note_plain(&self, client: IpAddr, call: &str) {
         let Some(keys) = &self.0 else { return };
-        let mut clients = keys.plain_clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = keys.plain_clients.lock();
         if clients.len() < PLAIN_CLIENTS || clients.contains_key(&client) {
             clients.insert(client, PlainCall { call: call.to_owned(), at: clock::now() });
         }
@@ -269,8 +270,7 @@ impl Security {
     /// The clients that called without TLS in the last minutes.
     #[must_use]
     pub fn plain_clients(&self) -> BTreeMap<IpAddr, PlainCall> {
-        let clients =
-            self.0.as_ref().map(|keys| keys.plain_clients.lock().unwrap_or_else(PoisonError::into_inner));
+        let clients = self.0.as_ref().map(|keys| keys.plain_clients.lock());
         let since = clock::now() - PLAIN_SINCE;
         let recent = |clients: &BTreeMap<IpAddr, PlainCall>| {
             let recent = clients.iter().filter(|(_, last)| last.at >= since);

@@ -5,10 +5,10 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     usage::{HostUsage, InstanceUsage},
@@ -31,7 +31,7 @@ pub struct UsageStore(Mutex<HashMap<NodeId, NodeSamples>>);
 
 impl UsageStore {
     fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, NodeSamples>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Stores the samples of one heartbeat.

@@ -14,10 +14,11 @@ pub mod schedule;
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     instance::{Instance, Slot},
@@ -128,7 +129,7 @@ struct Turn<'a> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.volumes.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.replica);
+        self.volumes.busy.lock().remove(&self.replica);
     }
 }
 
@@ -141,7 +142,7 @@ impl LeaderVolumes {
 
     /// `node`: the one that works with the volumes.
     fn turn(&self, replica: &Replica, node: Option<NodeId>) -> Result<Turn<'_>, VolumeError> {
-        match self.busy.lock().unwrap_or_else(PoisonError::into_inner).entry(replica.key()) {
+        match self.busy.lock().entry(replica.key()) {
             Entry::Occupied(_) => Err(VolumeError::Busy { name: replica.name.clone() }),
             Entry::Vacant(free) => {
                 free.insert(node);
@@ -153,7 +154,7 @@ impl LeaderVolumes {
     /// Replicas whose volumes are being saved or written, each with the node that does it.
     #[must_use]
     pub fn busy(&self) -> BTreeMap<(ServiceId, Slot), Option<NodeId>> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.busy.lock().clone()
     }
 
     async fn record(&self, replica: &Replica, change: VolumeChange) -> Result<(), VolumeError> {

@@ -20,9 +20,9 @@ pub use skein_proto_external::externalgrpc;
 
 /// All messages and services of `skein.v1` and their imports, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/skein.bin");
-/// The path of each call, such as `/skein.v1.NodeService/GetNode`, with the number of the [`v1::Access`] that it declares, and
-/// whether it answers with a stream. Sorted.
-const CALLS: &[(&str, i32, bool)] = include!("../generated/access.rs");
+/// Each call, sorted by path: the path, the number of the [`v1::Access`] that it declares, whether the response is a
+/// stream, and whether it requires TLS.
+const CALLS: &[(&str, i32, bool, bool)] = include!("../generated/access.rs");
 
 /// A call of the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,14 +40,20 @@ impl Method {
     #[must_use]
     pub fn at(path: &str) -> Option<Self> {
         let found = CALLS.binary_search_by_key(&path, |(known, ..)| known).ok()?;
-        let (path, access, is_stream) = *CALLS.get(found)?;
+        let (path, access, is_stream, _) = *CALLS.get(found)?;
         Some(Self { path, access: v1::Access::try_from(access).ok()?, is_stream })
+    }
+
+    /// Whether the call declares `option (skein.v1.requires_tls)`.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        CALLS.iter().any(|(path, .., requires_tls)| *requires_tls && *path == self.path)
     }
 }
 
 /// All calls of the API, with the access that they need.
 pub fn calls() -> impl Iterator<Item = (&'static str, v1::Access)> {
-    CALLS.iter().filter_map(|(path, access, _)| Some((*path, v1::Access::try_from(*access).ok()?)))
+    CALLS.iter().filter_map(|(path, access, ..)| Some((*path, v1::Access::try_from(*access).ok()?)))
 }
 
 /// A sender waits when this many bytes of stdin are on their way to a command. The limit is below every window of the

@@ -6,11 +6,12 @@
 //! here: speed (`bench`).
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
@@ -81,7 +82,7 @@ impl Traffic {
     /// Returns the results so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.counts.lock().clone()
     }
 
     /// Ends the clients after each has received its last answer.
@@ -136,7 +137,7 @@ impl Asker {
     async fn note<T>(&self, kind: Kind, asked: impl Future<Output = Result<T>>) -> Option<T> {
         let asked_at = Instant::now();
         let answer = time::timeout(LIMIT, asked).await.context("no whole answer").flatten();
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.slowest = counts.slowest.max(asked_at.elapsed());
         match answer {
             Ok(answer) => {

@@ -4,11 +4,9 @@
 //! `api.proto`: revisions grow across breaks, and nothing is sent twice.
 //! Deliberately not here: what a test concludes from the history.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use skein_proto::v1::{
     ChangeType, Desired, Instance, Phase, WatchInstancesRequest, WatchInstancesResponse,
     instance_service_client::InstanceServiceClient, watch_instances_response::Message,
@@ -65,7 +63,7 @@ impl Watcher {
 
     #[must_use]
     pub fn history(&self) -> Vec<HistoryEntry> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.history.lock().clone()
     }
 
     /// Returns the last known state of every instance.
@@ -261,5 +259,5 @@ fn convert(message: Message) -> HistoryEntry {
 }
 
 fn push(seen: &Mutex<Vec<HistoryEntry>>, news: HistoryEntry) {
-    seen.lock().unwrap_or_else(PoisonError::into_inner).push(news);
+    seen.lock().push(news);
 }

@@ -83,7 +83,7 @@ fn the_cores_depend_on_nothing_that_acts() {
     for (manifest, allowed) in [
         // These crates are pure: pattern matching, cron lines, compiled-in time zones and MessagePack depend only on
         // their arguments.
-        ("common/Cargo.toml", &["croner", "jiff", "regex-lite", "serde", "thiserror"][..]),
+        ("common/Cargo.toml", &["croner", "ipnet", "jiff", "regex-lite", "serde", "thiserror"][..]),
         ("master/state/Cargo.toml", &["skein-common", "serde", "imbl", "rmp-serde", "thiserror"]),
         ("master/planner/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),
@@ -101,7 +101,10 @@ fn the_cores_depend_on_nothing_that_acts() {
                 "thiserror",
             ],
         ),
-        ("agent/core/Cargo.toml", &["skein-common", "serde", "imbl", "rmp-serde", "thiserror"]),
+        (
+            "agent/core/Cargo.toml",
+            &["skein-common", "serde", "imbl", "parking_lot", "rmp-serde", "thiserror"],
+        ),
     ] {
         let text = fs::read_to_string(workspace().join(manifest)).expect("a manifest");
         check(
@@ -137,7 +140,7 @@ fn each_library_of_the_outside_has_one_door() {
         ("croner", &["common/src/service/schedule"]),
         ("rusty_s3", &["master/src/backup/bucket", "agent/volumes/src/bucket"]),
         ("ureq", &["agent/volumes/src/bucket"]),
-        ("jiff", &["common/src/service/schedule", "agent/volumes/src"]),
+        ("jiff", &["common/src/service/schedule", "common/src/time", "agent/volumes/src"]),
         ("rustic_core", &["agent/volumes/src"]),
     ];
     let mut breaches = Vec::new();

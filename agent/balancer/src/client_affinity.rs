@@ -6,9 +6,10 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Clients of one port on one node: about 4 MB.
 const CLIENTS_MAX: usize = 65_536;
@@ -27,7 +28,7 @@ struct Table {
 
 impl ClientAffinity {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the endpoint that this client was connected to within `time`.

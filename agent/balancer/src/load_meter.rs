@@ -3,12 +3,9 @@
 //! Invariant: each report covers everything since the previous one, including ports and endpoints that were removed in
 //! between. The counters are atomics, so measuring never blocks a request.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     ServiceId, Timestamp,
     load::{FrontLoad, LoadReport, PortLoad},
@@ -91,7 +88,7 @@ impl LoadMeter {
     }
 
     fn lock(&self) -> MutexGuard<'_, Metered> {
-        self.metered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.metered.lock()
     }
 
     /// Replaces the set of ports that are measured.

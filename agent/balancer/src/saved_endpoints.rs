@@ -10,12 +10,13 @@ use std::{
     fs, io,
     os::unix::fs::DirBuilderExt,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use skein_common::{
     ConfigId,
@@ -177,7 +178,7 @@ impl SavedEndpoints {
     }
 
     fn newer_certificates(&self) -> MutexGuard<'_, BTreeSet<ConfigId>> {
-        self.newer_certificates.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newer_certificates.lock()
     }
 }
 

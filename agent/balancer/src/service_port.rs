@@ -9,20 +9,22 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use skein_agent_core::balance::{
-    Dice, Ending, Endpoint, EndpointRequest, EndpointSet, Lease, Load, NoEndpoint, RetryBudget,
+    Ending, Endpoint, EndpointRequest, EndpointSet, Lease, Load, NoEndpoint, RetryBudget,
 };
 use skein_common::{
     InstanceId,
     load::{Counts, FrontLoad, InstanceLoad, Out},
+    random::SplitMix64,
     service::{ActiveCheck, BalancePolicy},
 };
 use tokio::{sync::Notify, time};
@@ -35,7 +37,7 @@ use super::{
 
 thread_local! {
     /// One for each thread.
-    static DICE: RefCell<Dice> = RefCell::new(Dice::seeded(rand::rng().random()));
+    static DICE: RefCell<SplitMix64> = RefCell::new(SplitMix64::new(rand::rng().random()));
 }
 
 /// Removed endpoints that wait for a report. Without masters there are no reports.
@@ -324,7 +326,8 @@ impl ServicePort {
         let EndpointHint { key, previous } = hint;
         let request =
             EndpointRequest { now: self.now(), key, previous, tried, limit: state.policy.limits.in_flight };
-        let lease = DICE.with_borrow_mut(|dice| state.set.choose(&state.policy.algorithm, &request, dice))?;
+        let lease =
+            DICE.with_borrow_mut(|random| state.set.choose(&state.policy.algorithm, &request, random))?;
         if tried.is_empty() {
             self.budget.earn();
         }
@@ -490,7 +493,7 @@ impl Drop for ConnectedClient {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// A place in the bounded queue of waiting requests.

@@ -16,10 +16,11 @@ use std::{
     iter::repeat,
     net::{Shutdown, SocketAddr},
     os::fd::AsFd as _,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use listenfd::ListenFd;
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::service::Protocol;
 use skein_shell::systemd::ServiceManager;
 use socket2::{Socket, Type};
@@ -135,7 +136,7 @@ impl SocketStore {
 
 impl Store {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketKey, StoredSockets>> {
-        self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sockets.lock()
     }
 
     fn open(

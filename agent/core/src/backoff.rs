@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skein_common::{InstanceId, Timestamp, service::RestartPolicy};
+use skein_common::{InstanceId, Timestamp, backoff::Backoff, random::SplitMix64, service::RestartPolicy};
 
 /// The wait before the second restart; it doubles from then on (Kubernetes begins at 10 s, with the first).
 const RESTART_FIRST: Duration = Duration::from_secs(1);
@@ -15,28 +15,11 @@ const RESTART_LONGEST: Duration = Duration::from_secs(5 * 60);
 /// If a container ran this long, its failure has a new cause, and the backoff starts again (Kubernetes' figure).
 const RESTART_FORGIVEN_AFTER: Duration = Duration::from_secs(10 * 60);
 /// For pulls: a registry that works again is noticed within a minute.
-pub const PULL: Doubling = Doubling { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
+pub const PULL: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(60) };
 /// For instances that this node cannot run at the moment: a disk may be mounted late, a port may become free.
-pub const REFUSED: Doubling = Doubling { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+pub const REFUSED: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// For steps to which the engine did not respond.
-pub const ENGINE: Doubling = Doubling { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
-
-/// An exponential backoff.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Doubling {
-    pub first: Duration,
-    pub longest: Duration,
-}
-
-impl Doubling {
-    /// The wait after `failures` in a row; zero without a failure.
-    #[must_use]
-    pub fn after(self, failures: u32) -> Duration {
-        let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
-        let factor = 1u32.checked_shl(doublings).unwrap_or(u32::MAX);
-        self.first.saturating_mul(factor).min(self.longest)
-    }
-}
+pub const ENGINE: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// The wait before the next attempt after `streak` restarts without a long run between them. A delay that does not
 /// double is used exactly, without jitter.
@@ -48,8 +31,8 @@ pub fn before_restart(policy: &RestartPolicy, streak: u32, of: InstanceId, attem
         (Some(delay), Some(_)) => (delay, streak.saturating_add(1)),
         (None, _) => (RESTART_FIRST, streak),
     };
-    let whole = Doubling { first, longest: longest_restart(policy) }.after(failures);
-    let [part, ..] = scattered(of.get() ^ u64::from(attempt).rotate_left(32)).to_le_bytes();
+    let whole = Backoff { initial: first, max: longest_restart(policy) }.after(failures);
+    let [part, ..] = SplitMix64::new(of.get() ^ u64::from(attempt).rotate_left(32)).next_u64().to_le_bytes();
     whole - whole / 4 * u32::from(part) / 255
 }
 
@@ -65,14 +48,6 @@ pub fn forgiven_after(policy: &RestartPolicy) -> Duration {
     policy.reset_after.unwrap_or(RESTART_FORGIVEN_AFTER)
 }
 
-/// Spreads neighbouring numbers far apart (the finalizer of SplitMix64).
-const fn scattered(number: u64) -> u64 {
-    let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    number ^ (number >> 31)
-}
-
 /// The number of failures in a row, and the time of the next retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Retry {
@@ -81,7 +56,7 @@ pub struct Retry {
 }
 
 impl Retry {
-    pub fn fail(&mut self, waits: Doubling, now: Timestamp) {
+    pub fn fail(&mut self, waits: Backoff, now: Timestamp) {
         self.failures = self.failures.saturating_add(1);
         self.not_before = now + waits.after(self.failures);
     }
@@ -139,13 +114,6 @@ mod tests {
                 assert!((whole * 3 / 4..=whole).contains(&wait), "{policy:?}: {wait:?} after {streak}");
                 assert!(longest_restart(&policy) >= whole);
             }
-        }
-    }
-
-    #[test]
-    fn pulls_wait_up_to_a_minute() {
-        for (failures, seconds) in [(0, 0), (1, 1), (2, 2), (6, 32), (7, 60), (1000, 60)] {
-            assert_eq!(PULL.after(failures), Duration::from_secs(seconds), "{failures} failures");
         }
     }
 }

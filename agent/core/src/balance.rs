@@ -9,10 +9,11 @@
 mod algorithms;
 mod connection_reuse;
 mod counters;
-mod dice;
 mod ejection;
+mod endpoint_failures;
 mod endpoint_load;
 mod endpoint_set;
+mod hash;
 pub mod http1;
 mod locality;
 mod retry_budget;
@@ -20,10 +21,10 @@ mod retry_budget;
 pub use self::{
     algorithms::{EndpointRequest, NoEndpoint},
     connection_reuse::IdleLimit,
-    counters::Ending,
-    dice::{Dice, key},
-    endpoint_load::{Load, Outcome},
+    counters::{Ending, Outcome},
+    endpoint_load::Load,
     endpoint_set::{Endpoint, EndpointSet, Lease, Member},
+    hash::key,
     retry_budget::RetryBudget,
 };
 

@@ -20,19 +20,7 @@ impl FromStr for Bytes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at(end);
-        let shift = match unit.trim().to_ascii_lowercase().as_str() {
-            "" | "b" => Some(0),
-            "k" | "kb" | "kib" => Some(10),
-            "m" | "mb" | "mib" => Some(20),
-            "g" | "gb" | "gib" => Some(30),
-            "t" | "tb" | "tib" => Some(40),
-            _ => None,
-        };
-        let bytes = number.parse::<u64>().ok().zip(shift).and_then(|(n, shift)| n.checked_mul(1 << shift));
-        bytes.map(Self).ok_or_else(|| "expected an amount such as 512MiB or 2GiB".to_owned())
+        skein_common::amount::parse_bytes(text.trim()).map(Self)
     }
 }
 
@@ -91,7 +79,7 @@ mod tests {
             ("1m", Some(1 << 20)),
             ("", None),
             ("-1", None),
-            ("1.5GiB", None),
+            ("1.5GiB", Some(3 << 29)),
             ("99999999TiB", None),
             ("5 apples", None),
         ] {

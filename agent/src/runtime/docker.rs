@@ -25,7 +25,6 @@ mod output;
 mod probe_exec;
 mod pull;
 mod requirements;
-mod rfc3339;
 mod stats;
 mod view;
 mod volumes;

@@ -9,13 +9,11 @@ mod command;
 mod engine;
 mod volumes;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream, stream::BoxStream};
+use parking_lot::{Mutex, MutexGuard};
 use skein_agent_core::Interruption;
 use skein_common::{InstanceId, Timestamp};
 use tokio::{
@@ -126,7 +124,7 @@ impl FakeRuntime {
     }
 
     fn engine(&self) -> MutexGuard<'_, Engine> {
-        self.shared.engine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.engine.lock()
     }
 
     fn now(&self) -> Timestamp {

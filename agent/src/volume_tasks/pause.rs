@@ -4,14 +4,9 @@
 //! cancelled. The container id is persisted first, so that an agent that was killed resumes the container at its next
 //! start.
 
-use std::{
-    collections::BTreeSet,
-    fs, io,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_shell::durable_file;
 use tokio::{
     sync::oneshot,
@@ -86,7 +81,7 @@ impl PausedContainers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ids.lock()
     }
 
     async fn resume(&self, runtime: &dyn ContainerRuntime, container: &str) {

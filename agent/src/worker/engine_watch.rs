@@ -14,7 +14,7 @@ use futures_util::{
     stream::{BoxStream, FuturesUnordered},
 };
 use skein_agent_core::{ContainerCheck, ContainerList, RuntimeError};
-use skein_common::InstanceId;
+use skein_common::{InstanceId, backoff::Backoff};
 use tokio::time::{self, Instant};
 
 use crate::{executor::Executor, runtime::RuntimeEvent};
@@ -22,8 +22,7 @@ use crate::{executor::Executor, runtime::RuntimeEvent};
 /// A safety net in case events are missed, not the usual way to notice changes.
 const RELIST: Duration = Duration::from_secs(30);
 /// The first wait after the engine did not answer; doubles.
-const RETRY_FIRST: Duration = Duration::from_millis(100);
-const RETRY_LONGEST: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// An observation.
 pub(super) enum Sight {
@@ -108,7 +107,7 @@ impl EngineWatch {
             }
             Err(error) => {
                 self.went_away(&error.to_string());
-                self.retry = (self.retry * 2).clamp(RETRY_FIRST, RETRY_LONGEST);
+                self.retry = RETRY.next(self.retry);
                 self.list_at = Instant::now() + self.retry;
                 Sight::Nothing
             }
@@ -148,7 +147,7 @@ impl EngineWatch {
             }
             // The next list will find out, and reports an engine that does not answer.
             Err(_) => {
-                self.list_at = self.list_at.min(Instant::now() + RETRY_FIRST);
+                self.list_at = self.list_at.min(Instant::now() + RETRY.initial);
                 Sight::Nothing
             }
         }

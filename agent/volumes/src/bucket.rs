@@ -5,12 +5,13 @@
 
 use std::{
     io::{self, ErrorKind as Kind},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustic_core::{ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use rusty_s3::{Bucket as Address, Credentials, S3Action as _, UrlStyle};
 use serde::Deserialize;
@@ -179,7 +180,7 @@ impl Access {
         // Of several nodes that create a repository at the same time, the first one wins.
         let header = (kind == FileType::Config).then(|| ("if-none-match", "*".to_owned()));
         let written = self.call(&Method::PUT, url, &Extra { header, body, answer: SMALL }).map(drop);
-        let mut new_key = self.new_key.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut new_key = self.new_key.lock();
         match (kind, &written) {
             (FileType::Key, Ok(())) => *new_key = Some(*id),
             (FileType::Config, Err(_)) => {

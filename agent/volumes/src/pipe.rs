@@ -6,10 +6,11 @@
 use std::{
     io::{self, ErrorKind, Read, Write},
     process,
-    sync::{Mutex, PoisonError, mpsc},
+    sync::mpsc,
     thread,
 };
 
+use parking_lot::Mutex;
 use skein_volumes_protocol::{FromProcess, Task, ToProcess};
 
 use crate::checked::Consent;
@@ -115,7 +116,7 @@ pub(crate) fn consent() -> Consent {
     let answer = Mutex::new(answer);
     Box::new(move || {
         send(&FromProcess::Copied).map_err(|error| format!("the agent is not responding: {error}"))?;
-        let answer = answer.lock().unwrap_or_else(PoisonError::into_inner);
+        let answer = answer.lock();
         answer.recv().map_err(|_| "the agent canceled the task".to_owned())
     })
 }

@@ -2,11 +2,9 @@
 //!
 //! Invariant: the first error is the one that is reported, because it often causes the later ones.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{io, path::Path, sync::Arc};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Cheap to clone; clones share what was found.
 #[derive(Debug, Clone, Default)]
@@ -60,6 +58,6 @@ impl Problems {
     }
 
     fn lock(&self) -> MutexGuard<'_, Found> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

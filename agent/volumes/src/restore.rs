@@ -15,13 +15,11 @@ use std::{
     io::{self, Write},
     os::unix::fs::FileExt,
     path::{Component, Path, PathBuf},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     thread,
 };
 
+use parking_lot::Mutex;
 use rustic_core::{
     IndexedFullStatus, LsOptions, RusticResult,
     repofile::{Node, NodeType, SnapshotFile},
@@ -121,7 +119,7 @@ fn restore(
     let has_failed = AtomicBool::new(false);
     let work = || -> Result<(), String> {
         while !has_failed.load(Ordering::Relaxed) {
-            let next = tree.lock().unwrap_or_else(PoisonError::into_inner).next_file();
+            let next = tree.lock().next_file();
             let done = next.and_then(|next| {
                 let Some((path, file)) = next else { return Ok(false) };
                 write(repository, progress, &path, &file).map(|()| true)
@@ -145,7 +143,7 @@ fn restore(
         // Each thread has ended before the first error is returned.
         ended.collect::<Vec<_>>().into_iter().collect::<Result<(), String>>()
     })?;
-    tree.into_inner().unwrap_or_else(PoisonError::into_inner).finish()
+    tree.into_inner().finish()
 }
 
 fn write(repository: &Indexed, progress: &Progress, path: &Path, file: &Node) -> Result<(), String> {

@@ -5,8 +5,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use skein_common::amount;
+
 use super::{
-    amount,
     diagnostic::{Position, Report, path_of_key},
     keys::{self, Keys},
     lookalikes,

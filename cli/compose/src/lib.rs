@@ -6,7 +6,6 @@
 //! As in `docker stack deploy`, `include` and `extends` are not supported.
 
 pub mod alerts;
-pub mod amount;
 mod autoscale;
 mod backup;
 mod balance;

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::service::{Mount, MountKind, MountOptions, PROPAGATIONS};
+use skein_common::{
+    amount,
+    service::{Mount, MountKind, MountOptions, PROPAGATIONS},
+};
 
 use super::{
-    amount,
     diagnostic::{Position, Report},
     environment::Files,
     field::{Field, Section},

@@ -6,7 +6,6 @@
 use std::{
     fs::{self, File},
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -16,6 +15,7 @@ use skein_master_state::{ClusterState, invariant};
 use skein_output::{Format, pretty, text, yaml};
 use skein_proto::v1::RestoreTest;
 use skein_security::ClusterKey;
+use skein_shell::durable_file::StagedFile;
 use tokio::task::spawn_blocking;
 
 use crate::{app::App, failure::Failure};
@@ -85,12 +85,12 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
 async fn save(app: &App, file: &Path) -> Result<(), Failure> {
     let path = app.folder.join(file);
     // Before a master is asked, because this is what most often goes wrong.
-    let mut partial = Partial::create(&path).map_err(|error| unwritable(file, &error))?;
+    let staged = stage(&path).map_err(|error| unwritable(file, &error))?;
     let mut parts = app.api.save_backup().await?;
     while let Some(part) = parts.message().await? {
-        partial.out.write_all(&part.content).map_err(|error| unwritable(file, &error))?;
+        staged.file().write_all(&part.content).map_err(|error| unwritable(file, &error))?;
     }
-    let header = partial.finish(&path).map_err(|error| match error {
+    let header = verify_and_commit(staged, &path).map_err(|error| match error {
         BackupError::Io(error) => unwritable(file, &error),
         error => Failure::Failed(format!(
             "the backup download is incomplete: {error}; {} was not written\nnext: retry the command",
@@ -112,37 +112,20 @@ fn unwritable(file: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("{} cannot be written: {error}", file.display()))
 }
 
-/// A temporary file next to the target, which is deleted unless it is renamed.
-struct Partial {
-    path: PathBuf,
-    out: File,
+/// Creates a temporary file next to the target.
+fn stage(target: &Path) -> io::Result<StagedFile> {
+    if target.is_dir() {
+        return Err(io::ErrorKind::IsADirectory.into());
+    }
+    let mut path = target.as_os_str().to_owned();
+    path.push(format!(".{}.incomplete", std::process::id()));
+    StagedFile::create(path.into(), 0o600)
 }
 
-impl Partial {
-    fn create(target: &Path) -> io::Result<Self> {
-        if target.is_dir() {
-            return Err(io::ErrorKind::IsADirectory.into());
-        }
-        let mut path = target.as_os_str().to_owned();
-        path.push(format!(".{}.incomplete", std::process::id()));
-        let path = PathBuf::from(path);
-        let options = File::options().read(true).write(true).create(true).truncate(true).mode(0o600).clone();
-        Ok(Self { out: options.open(&path)?, path })
-    }
-
-    /// Verifies the file and renames it to the target.
-    fn finish(self, target: &Path) -> Result<Header, BackupError> {
-        self.out.sync_all()?;
-        let header = Backup::open(File::open(&self.path)?)?.header;
-        fs::rename(&self.path, target)?;
-        Ok(header)
-    }
-}
-
-impl Drop for Partial {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path);
-    }
+fn verify_and_commit(staged: StagedFile, target: &Path) -> Result<Header, BackupError> {
+    let header = Backup::open(File::open(staged.path())?)?.header;
+    staged.commit(target)?;
+    Ok(header)
 }
 
 async fn verify(app: &App, args: &VerifyArgs) -> Result<(), Failure> {

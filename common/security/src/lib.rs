@@ -10,6 +10,7 @@
 //! See `skein-master-state` for authorization.
 
 mod authority;
+pub mod certificate;
 pub mod cluster_key;
 pub mod connect;
 pub mod crypto;

@@ -3,12 +3,58 @@
 //! Invariant: it is used for timestamps that people read and machines compare. The clock can be adjusted, so no
 //! decision depends on elapsed wall-clock time.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use skein_common::Timestamp;
+use tokio::time::Instant;
+
+/// A wall clock that differs from the expected time by more than this was set, and did not just drift.
+pub const SET: Duration = Duration::from_secs(5);
 
 /// Returns the time of the machine's clock.
 #[must_use]
 pub fn now() -> Timestamp {
     Timestamp::default() + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// A moment of the wall clock, together with a monotonic clock that measures the time since.
+#[derive(Debug, Clone, Copy)]
+pub struct Beginning {
+    pub at: Timestamp,
+    since: Instant,
+}
+
+impl Beginning {
+    #[must_use]
+    pub fn now() -> Self {
+        Self { at: now(), since: Instant::now() }
+    }
+
+    #[must_use]
+    pub fn elapsed(&self) -> Duration {
+        self.since.elapsed()
+    }
+
+    /// Returns by how much the wall clock was set since then, forward or back; `None` if it was not set.
+    #[must_use]
+    pub fn clock_set(&self) -> Option<Duration> {
+        let (wall, expected) = (now(), self.at + self.elapsed());
+        Some(wall.since(expected).max(expected.since(wall))).filter(|distance| *distance > SET)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_set_is_noticed_both_ways() {
+        let hour = Duration::from_hours(1);
+        let beginning = Beginning::now();
+        assert_eq!(beginning.clock_set(), None);
+        for at in [beginning.at + hour, beginning.at - hour] {
+            let by = Beginning { at, ..beginning }.clock_set().expect("it was set");
+            assert!(by.abs_diff(hour) < SET, "{by:?}");
+        }
+    }
 }

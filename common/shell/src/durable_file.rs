@@ -1,4 +1,4 @@
-//! Replaces small files atomically and durably, and verifies their content when they are read.
+//! Replaces files atomically and durably, and verifies their content when they are read.
 //!
 //! Invariant: a crash leaves either the complete old file or the complete new one. The new content is written to a
 //! temporary file in the same directory and synced; then the file is renamed and the directory is synced. A header with
@@ -8,7 +8,7 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt as _,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 /// Bytes before the content: mark, version and checksum.
@@ -86,10 +86,64 @@ pub fn replace_private(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()
 }
 
 fn write(folder: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let beside = folder.join(format!("{name}.new"));
-    let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&beside, folder.join(name))?;
-    File::open(folder)?.sync_all()
+    let staged = StagedFile::create(folder.join(format!("{name}.new")), mode)?;
+    staged.file().write_all(bytes)?;
+    staged.commit(&folder.join(name))
+}
+
+/// A temporary file that either replaces its target completely or is deleted.
+#[derive(Debug)]
+pub struct StagedFile {
+    path: PathBuf,
+    file: File,
+    is_committed: bool,
+}
+
+impl StagedFile {
+    /// Creates the temporary file, which must be on the same file system as the target.
+    ///
+    /// # Errors
+    /// The file system reports an error.
+    pub fn create(path: PathBuf, mode: u32) -> io::Result<Self> {
+        // A file that a crash left behind may have other permissions.
+        let _ = fs::remove_file(&path);
+        let file = File::options().write(true).create_new(true).mode(mode).open(&path)?;
+        Ok(Self { path, file, is_committed: false })
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    #[must_use]
+    pub const fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Syncs the file, renames it to `target` and syncs the directory.
+    ///
+    /// # Errors
+    /// The file system reports an error.
+    pub fn commit(mut self, target: &Path) -> io::Result<()> {
+        use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+
+        self.file.sync_all()?;
+        fs::rename(&self.path, target)?;
+        self.is_committed = true;
+        let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty());
+        match File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all()) {
+            // Some network file systems cannot sync a directory, and a user may have only write access to it.
+            Err(error) if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => Ok(()),
+            synced => synced,
+        }
+    }
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        if !self.is_committed {
+            let _ = fs::remove_file(&self.path);
+        }
+    }
 }

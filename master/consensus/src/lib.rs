@@ -5,7 +5,7 @@
 //!
 //! See `master/state` for what commands do, and `master` for access checks and the server on the cluster port.
 
-pub mod clock;
+mod cluster_clock;
 pub mod meter;
 pub mod raft;
 pub mod shared;

@@ -6,10 +6,10 @@
 use std::{
     collections::BTreeMap,
     mem,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::load::Latencies;
 use skein_master_metrics::catalogue::Timing;
 use skein_master_state::command::Actor;
@@ -44,7 +44,7 @@ impl Durations {
 
 impl Meter {
     fn lock(&self) -> MutexGuard<'_, Durations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn record(&self, duration: Duration) {
@@ -71,7 +71,7 @@ pub struct CommandMeter(Mutex<Vec<(String, [u64; 2])>>);
 
 impl CommandMeter {
     fn lock(&self) -> MutexGuard<'_, Vec<(String, [u64; 2])>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// There are few actors: users, agents, and the leader's controllers by name.

@@ -2,12 +2,9 @@
 //!
 //! Invariant: Skein defines its own disk and wire formats (`raft/codec.rs`) and does not use openraft's.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use prost::bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use skein_common::{
@@ -133,7 +130,7 @@ impl Proposal {
         &self,
         validate: impl FnOnce(&CommandKind) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
-        let kept = self.command.as_deref().map(|kept| kept.lock().unwrap_or_else(PoisonError::into_inner));
+        let kept = self.command.as_deref().map(|kept| kept.lock());
         kept.as_deref().and_then(Option::as_ref).map_or(Ok(()), |command| validate(&command.kind))
     }
 
@@ -143,7 +140,7 @@ impl Proposal {
 
     /// Returns the command, and drops the decoded copy.
     pub fn decode(&self) -> Result<Command, rmp_serde::decode::Error> {
-        let kept = self.command.as_deref().map(|kept| kept.lock().unwrap_or_else(PoisonError::into_inner));
+        let kept = self.command.as_deref().map(|kept| kept.lock());
         match kept.and_then(|mut kept| kept.take()) {
             Some(command) => Ok(command),
             None => Command::from_bytes(&self.bytes),

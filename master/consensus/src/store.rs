@@ -9,16 +9,18 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use arc_swap::ArcSwap;
 use futures_util::{FutureExt as _, future::BoxFuture};
+use parking_lot::Mutex;
 use skein_common::{Revision, Timestamp};
 use skein_master_metrics::catalogue;
 use skein_master_state::{ClusterState, Outcome, Rejection};
 use skein_security::Trust;
+use skein_shell::clock;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -31,11 +33,7 @@ use crate::raft::{
     state_machine::{Published, StateMachine},
     voting_without_data::Admission,
 };
-use crate::{
-    clock::{self, ClusterClock},
-    meter::Meter,
-    shared::Shared,
-};
+use crate::{cluster_clock::ClusterClock, meter::Meter, shared::Shared};
 
 mod batch_proposals;
 mod compaction;
@@ -410,7 +408,7 @@ impl Store {
             if let Err(error) = self.0.raft.shutdown().await {
                 tracing::warn!(error = &error as &dyn std::error::Error, "consensus stopped with an error");
             }
-            let closed = self.0.closed.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let closed = self.0.closed.lock().take();
             if let Some(closed) = closed {
                 // An error means that the writer has already ended.
                 let _ = closed.await;

@@ -60,6 +60,19 @@ pub struct ClusterFacts<'a> {
     pub backups: BackupFacts,
     /// How far the leader's clock was changed recently.
     pub clock_set: Duration,
+    /// Reads the expiry time from a PEM file.
+    pub certificate_expiry: fn(&[u8]) -> Option<Timestamp>,
+}
+
+/// Numbers of instances of one service.
+#[derive(Debug, Clone, Copy, Default)]
+struct Counts {
+    desired: u64,
+    running: u64,
+    ready: u64,
+    updated: u64,
+    pending: u64,
+    completed: u64,
 }
 
 /// Statistics of the time series store itself.

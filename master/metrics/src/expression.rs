@@ -11,12 +11,14 @@ mod over_time;
 mod parse;
 #[cfg(test)]
 mod tests;
+mod value;
 
 use std::{fmt, str::FromStr, time::Duration};
 
 use skein_common::metric::Selector;
 
-pub use self::eval::{Element, EvalError, Source, Value};
+pub use self::eval::Source;
+pub use self::value::{Element, EvalError, Value};
 
 /// Maximum number of characters in an expression.
 pub const MAX_EXPRESSION: usize = 4096;

@@ -17,9 +17,11 @@ mod history;
 mod job;
 pub mod readiness;
 mod rebalance;
+mod retries;
 mod retry_pending;
 mod rollout;
 mod rollout_outcome;
+mod rollout_survey;
 mod scheduled_jobs;
 mod scope;
 mod slots;
@@ -36,7 +38,8 @@ use skein_master_state::{
 use self::{draft::Draft, slots::Slots};
 pub use self::{
     draft::{MAX_PARTS, explain},
-    history::{BACKOFF_MAX, BACKOFF_START, KEPT},
+    history::KEPT,
+    retries::{BACKOFF_MAX, BACKOFF_START},
     scope::Scope,
 };
 

@@ -5,15 +5,15 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
 use skein_common::ClusterId;
 use skein_master_backup::{BackupError, Header, file};
-use skein_master_consensus::raft::log_store::sync_folder;
 use skein_master_state::ClusterState;
 use skein_security::ClusterKey;
+use skein_shell::durable_file::StagedFile;
 
 use super::stored::{StoredBackup, expired, newest_first, verify};
 
@@ -52,9 +52,7 @@ pub(super) fn delete_expired(folder: &Path, cluster: Option<ClusterId>) -> io::R
 }
 
 /// A backup that has not got its name yet. It is deleted unless it gets one.
-pub(super) struct Partial {
-    path: PathBuf,
-}
+pub(super) struct Partial(StagedFile);
 
 impl Partial {
     pub(super) fn write(
@@ -67,30 +65,21 @@ impl Partial {
         // One name for each master: the next backup replaces what a crash left behind. Several clusters may share the folder.
         let cluster = header.cluster.map(|id| id.to_string()).unwrap_or_default();
         let path = folder.join(format!("skein-{cluster}-{}.{INCOMPLETE}", header.master));
-        let options = File::options().create(true).truncate(true).write(true).mode(0o600).clone();
-        let mut out = options.open(&path)?;
-        let partial = Self { path };
-        file::write(&mut out, header, key, state)?;
-        out.sync_all()?;
-        Ok(partial)
+        let staged = StagedFile::create(path, 0o600)?;
+        file::write(&mut staged.file(), header, key, state)?;
+        staged.file().sync_all()?;
+        Ok(Self(staged))
     }
 
     /// Reads the file back, and returns how many rules its state violates.
     pub(super) fn verify(&self, key: Option<&ClusterKey>) -> Result<usize, BackupError> {
-        verify(File::open(&self.path)?, key)
+        verify(File::open(self.0.path())?, key)
     }
 
     pub(super) fn finish(self, header: &Header) -> io::Result<PathBuf> {
-        let path = self.path.with_file_name(header.file_name());
-        fs::rename(&self.path, &path)?;
-        path.parent().map_or(Ok(()), sync_folder)?;
+        let path = self.0.path().with_file_name(header.file_name());
+        self.0.commit(&path)?;
         Ok(path)
-    }
-}
-
-impl Drop for Partial {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path);
     }
 }
 

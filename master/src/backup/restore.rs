@@ -15,18 +15,16 @@ use std::{
 use futures_util::future::BoxFuture;
 use skein_common::{Revision, Timestamp};
 use skein_master_backup::{BackupError, Header, Master, file};
-use skein_master_consensus::{
-    clock,
-    raft::{
-        MemberNode,
-        identity::{Identity, IdentityError},
-        log_store::{self, OpenLogError},
-        new_formation::{LoneMaster, ReplaceError, add_others},
-        recover::copy_other_files,
-    },
+use skein_master_consensus::raft::{
+    MemberNode,
+    identity::{Identity, IdentityError},
+    log_store::{self, OpenLogError},
+    new_formation::{LoneMaster, ReplaceError, add_others},
+    recover::copy_other_files,
 };
 use skein_master_state::{ClusterState, CommandKind, command::RecoveryCommand, invariant};
 use skein_security::{ClusterKey, TokenText, cluster_key::ClusterKeyError};
+use skein_shell::clock;
 
 use crate::{
     backup::bucket::{BucketError, BucketFolder, BucketSettings, bucket_url},

@@ -11,13 +11,15 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     Revision, SilenceId, Timestamp,
     alert::{GroupKey, ReceiverKind},
+    backoff::Backoff,
     batches::by_size,
 };
 use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
@@ -44,8 +46,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of notifications in flight.
 const MOST_AT_ONCE: usize = 32;
 /// Backoff of a group whose notification failed: it starts with the first value and doubles up to the second.
-const RETRY_FIRST: Duration = Duration::from_secs(2);
-const RETRY_MOST: Duration = Duration::from_mins(2);
+const RETRY: Backoff = Backoff { initial: Duration::from_secs(2), max: Duration::from_mins(2) };
 /// Silences are kept this long after their end.
 const KEEP_SILENCES: Duration = Duration::from_hours(24 * 5);
 
@@ -63,7 +64,7 @@ impl LeaderAlerts {
     }
 
     fn lock(&self) -> MutexGuard<'_, AlertFacts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.facts.lock()
     }
 
     #[must_use]
@@ -271,7 +272,7 @@ impl Alarms {
         let problem = result.err().map(|error| notify::chain(&error));
         if problem.is_some() {
             let failures = self.retries.get(&group).map_or(0, |retry| retry.failures) + 1;
-            let wait = RETRY_FIRST.saturating_mul(1 << failures.saturating_sub(1).min(10)).min(RETRY_MOST);
+            let wait = RETRY.after(failures);
             self.retries.insert(group, Retry { after: Instant::now() + wait, failures });
         } else {
             self.retries.remove(&group);

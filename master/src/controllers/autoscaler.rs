@@ -7,26 +7,21 @@
 //!
 //! See `skein_master_autoscaler` for the decisions and `sources` for external metrics.
 
-use std::{
-    collections::BTreeMap,
-    error::Error,
-    mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, error::Error, mem, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{NodeId, ServiceId, Timestamp, batches::by_size, load::LoadReport};
 use skein_master_autoscaler::{Autoscaler, Observations};
-use skein_master_consensus::{clock::Beginning, store::Store};
+use skein_master_consensus::store::Store;
 use skein_master_planner::node_pools;
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
+use skein_shell::clock::Beginning;
 use tokio::{
     sync::Notify,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::sources::{Key, NoNumber};
 use crate::{blocking, usage::UsageStore};
 
 /// Default time between two passes.
@@ -39,6 +34,14 @@ const MAX_REPORTS: usize = 100_000;
 const DECISIONS: usize = 1_000;
 /// Maximum number of forecasters that are rebuilt between two passes.
 const REFITS: usize = 8;
+
+/// Identifies an external metric: the service, and the name of the target.
+pub type Key = (ServiceId, String);
+
+/// Why a value could not be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NoNumber(pub(super) String);
 
 /// The state of the leader's autoscaler, shared with the API.
 #[derive(Debug, Default)]
@@ -55,7 +58,7 @@ pub struct LeaderAutoscaling {
 impl LeaderAutoscaling {
     /// Locks the autoscaler's memory. Do not hold the lock across an await.
     pub fn keeper(&self) -> MutexGuard<'_, Autoscaler> {
-        self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keeper.lock()
     }
 
     /// Stores the report of one heartbeat. Requests that are waiting for a service without replicas trigger an
@@ -66,7 +69,7 @@ impl LeaderAutoscaling {
             .ports
             .iter()
             .any(|port| (port.front.waiting > 0 || port.front.refused > 0) && sleeps(port.service));
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.reports.lock();
         if reports.len() < MAX_REPORTS {
             reports.push((node, report.clone()));
         }
@@ -77,25 +80,25 @@ impl LeaderAutoscaling {
     }
 
     fn take(&self) -> Vec<(NodeId, Arc<LoadReport>)> {
-        mem::take(&mut *self.reports.lock().unwrap_or_else(PoisonError::into_inner))
+        mem::take(&mut *self.reports.lock())
     }
 
     /// Replaces the external metrics.
     pub fn tell(&self, external: BTreeMap<Key, u64>, failures: BTreeMap<Key, NoNumber>) {
-        *self.external.lock().unwrap_or_else(PoisonError::into_inner) = external;
-        *self.failures.lock().unwrap_or_else(PoisonError::into_inner) = failures;
+        *self.external.lock() = external;
+        *self.failures.lock() = failures;
     }
 
     /// The external metrics of a service that cannot be read, by the name of their target, with the reason.
     #[must_use]
     pub fn failures(&self, service: ServiceId) -> Vec<(String, NoNumber)> {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = self.failures.lock();
         let own = failures.iter().filter(|((of, _), _)| *of == service);
         own.map(|((_, name), failure)| (name.clone(), failure.clone())).collect()
     }
 
     fn external(&self) -> BTreeMap<Key, u64> {
-        self.external.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.external.lock().clone()
     }
 }
 

@@ -9,10 +9,11 @@ use std::{
     collections::{BTreeSet, HashMap},
     error::Error,
     mem,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use skein_common::NodeId;
 use skein_master_consensus::store::Store;
 use skein_master_planner::liveness::{FailureDetector, LivenessConfig};
@@ -53,27 +54,27 @@ impl NodeContacts {
     /// Records a message from the node.
     pub fn mark(&self, node: NodeId) {
         let now = self.now();
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner).insert(node, now);
-        self.silent_engines.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        self.nodes.lock().insert(node, now);
+        self.silent_engines.lock().remove(&node);
     }
 
     /// Records a message from a node that cannot run anything because its container engine is unresponsive.
     pub fn mark_engine_silent(&self, node: NodeId) {
-        self.silent_engines.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+        self.silent_engines.lock().insert(node);
     }
 
     /// Nodes that the brake holds.
     #[must_use]
     pub fn held(&self) -> BTreeSet<NodeId> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.held.lock().clone()
     }
 
     fn hold(&self, nodes: &[NodeId]) {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = nodes.iter().copied().collect();
+        *self.held.lock() = nodes.iter().copied().collect();
     }
 
     fn take(&self) -> HashMap<NodeId, Duration> {
-        mem::take(&mut *self.nodes.lock().unwrap_or_else(PoisonError::into_inner))
+        mem::take(&mut *self.nodes.lock())
     }
 }
 
@@ -97,7 +98,7 @@ async fn judge(store: Store, heard: &NodeContacts, config: LivenessConfig) {
         for (node, at) in heard.take() {
             liveness.heard(node, at);
         }
-        let silent_engines = heard.silent_engines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let silent_engines = heard.silent_engines.lock().clone();
         liveness.know_silent_engines(silent_engines);
         let judgement = liveness.judge(&store.snapshot(), heard.now());
         if mem::replace(&mut held, judgement.held.len()) != held {

@@ -10,10 +10,7 @@ use std::{collections::BTreeMap, error::Error, mem, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};
-use skein_master_consensus::{
-    clock,
-    store::{ChangeBatch, Feed, FeedEnd, Store},
-};
+use skein_master_consensus::store::{ChangeBatch, Feed, FeedEnd, Store};
 use skein_master_planner::orchestrator::{self, Planned, Scope};
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -159,7 +156,7 @@ async fn decide(
     measured: BTreeMap<NodeId, u16>,
 ) -> (Planned, Timestamp) {
     let pass = blocking::run(move || {
-        let mut ids = || InstanceId::from_random(clock::random());
+        let mut ids = || InstanceId::from_random(rand::random());
         orchestrator::plan_measured(&state, &scope, now, &measured, &mut ids)
     });
     (pass.await, now)

@@ -10,13 +10,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{PoolId, Timestamp, pool::PoolSpec};
-use skein_master_consensus::{clock, store::Store};
+use skein_master_consensus::store::Store;
 use skein_master_planner::node_pools::{
     Call, Failures, LIST, Listing, Listings, NodeOperation, PoolController,
 };
@@ -52,7 +53,7 @@ pub struct LeaderPools(Mutex<(Listings, BTreeMap<PoolId, String>)>);
 
 impl LeaderPools {
     fn lock(&self) -> MutexGuard<'_, (Listings, BTreeMap<PoolId, String>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The latest listing from each provider.
@@ -198,7 +199,7 @@ impl Pools {
     async fn decide(&mut self, state: Arc<ClusterState>) -> Vec<PoolStep> {
         let (mut keeper, listings, now) = (self.keeper.clone(), self.listings.clone(), self.store.now());
         let decided = blocking::run(move || {
-            let steps = keeper.look(&state, &listings, now, &mut clock::random);
+            let steps = keeper.look(&state, &listings, now, &mut rand::random);
             (keeper, steps)
         });
         let (keeper, steps) = decided.await;

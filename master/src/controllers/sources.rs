@@ -14,10 +14,7 @@ use std::{
 };
 
 use serde_json::Value;
-use skein_common::{
-    ServiceId,
-    service::{Metric, MetricSource},
-};
+use skein_common::service::{Metric, MetricSource};
 use skein_master_consensus::store::Store;
 use skein_master_state::ClusterState;
 use skein_proto::v1::{GetMetricRequest, metric_source_client::MetricSourceClient};
@@ -28,7 +25,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 
-use super::autoscaler::LeaderAutoscaling;
+use super::autoscaler::{Key, LeaderAutoscaling, NoNumber};
 use crate::http_client::{Bounds, Call, send};
 
 /// Timeout of one query.
@@ -36,14 +33,6 @@ const WITHIN: Duration = Duration::from_secs(3);
 const BODY_BYTES: usize = 256 * 1024;
 /// Maximum number of concurrent queries.
 const AT_ONCE: usize = 64;
-
-/// Identifies an external metric: the service, and the name of the target.
-pub type Key = (ServiceId, String);
-
-/// Why a value could not be read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct NoNumber(String);
 
 /// Runs until `stop`.
 pub async fn run(

@@ -10,7 +10,6 @@ use skein_common::{
     },
     metric::Matcher,
 };
-use skein_master_consensus::clock;
 use skein_master_metrics::alerting::{Mute, Notice, NoticeAlert, RuleSet, mutes, receivers_of, violations};
 use skein_master_state::{CommandKind, Outcome, Rejection, alerts::Alerts, command::ObjectKind};
 use skein_proto::{
@@ -275,7 +274,7 @@ fn silence(
     }
     let v1::Silence { matchers, author, comment, .. } = wire;
     Some(Silence {
-        id: SilenceId::from_random(clock::random()),
+        id: SilenceId::from_random(rand::random()),
         matchers,
         starts_at,
         ends_at,

@@ -15,7 +15,6 @@ use skein_master_autoscaler::{
     ByMetric, Decision, Forecaster, Foreseen, InstanceSample, Memory, Proposal, Question, Reading,
     SampleState, Shared, Signals, Wish, aim, decide,
 };
-use skein_master_consensus::clock;
 use skein_master_state::scaling_decision::{Burst, Reason, Source, Step};
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire, timestamp_to_wire},
@@ -23,6 +22,7 @@ use skein_proto::{
         self, autoscale_service_client::AutoscaleServiceClient, autoscale_service_server::AutoscaleService,
     },
 };
+use skein_shell::clock;
 use tonic::{Request, Response};
 
 use super::{Answer, Api, decode, forward_to_leader::Answerer, read, scaling};

@@ -6,7 +6,6 @@ use skein_common::{
     ConfigId,
     config::{Config, ConfigSpec},
 };
-use skein_master_consensus::clock;
 use skein_master_state::{ClusterState, CommandKind, Outcome, Rejection, command::ObjectKind};
 use skein_proto::{
     convert::timestamp_to_wire,
@@ -32,7 +31,7 @@ impl ConfigService for Api {
         let write = checks.write(request.request_id, request.validate_only, &("create_config", &spec));
         let write = write.map_err(CallError::from)?;
         let Some(spec) = spec else { return Ok(Response::new(v1::CreateConfigResponse::default())) };
-        let id = ConfigId::from_random(clock::random());
+        let id = ConfigId::from_random(rand::random());
         let written = write.run(&self.store, CommandKind::CreateConfig { id, spec }).await?;
         // A repeated request may be answered after the config was deleted.
         let made = match written.outcome {

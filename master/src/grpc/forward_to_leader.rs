@@ -4,12 +4,10 @@
 //! but is not the leader returns NO_LEADER. If the leader is lost during a call, the call is retried on the next
 //! leader, like other reads. At worst, the caller sees NO_LEADER.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use skein_common::access::Caller;
 use skein_master_consensus::{
     shared::Shared,
@@ -183,7 +181,7 @@ impl Forwarder {
     }
 
     fn channel(&self, address: String) -> Result<Channel, CallError> {
-        let mut cached = self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.channel.lock();
         let trust = self.trust().version();
         if let Some(known) = cached.as_ref().filter(|known| known.address == address && known.trust == trust)
         {

@@ -1,10 +1,8 @@
 //! The NodeService handlers.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{NodeId, node::Node};
 use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{
@@ -115,7 +113,7 @@ impl NodeTopic {
     }
 
     fn told(&self) -> MutexGuard<'_, BTreeMap<NodeId, Occupancy>> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+        self.told.lock()
     }
 }
 

@@ -10,7 +10,6 @@ use skein_common::{
     PoolId, Timestamp, Violations,
     pool::{ManualSize, Pool, PoolSpec},
 };
-use skein_master_consensus::clock;
 use skein_master_planner::node_pools::{self, Listings};
 use skein_master_state::{ClusterState, CommandKind, Outcome, Rejection, command::ObjectKind};
 use skein_proto::{
@@ -154,7 +153,7 @@ impl Api {
         let known = state.pool_by_name(&spec.name).map(|pool| pool.id);
         let kind = match known {
             Some(id) => CommandKind::UpdatePool { id, expected, spec },
-            None => CommandKind::CreatePool { id: PoolId::from_random(clock::random()), spec },
+            None => CommandKind::CreatePool { id: PoolId::from_random(rand::random()), spec },
         };
         let written = write.run(&self.store, kind).await?;
         let pool = match written.outcome {

@@ -8,7 +8,6 @@ use skein_common::{
     config::ConfigSpec,
     service::STACK_LABEL,
 };
-use skein_master_consensus::clock;
 use skein_master_state::{
     ClusterState,
     access::{AccessCommand, AccessState, MAX_SECRET_BYTES, Secret},
@@ -34,7 +33,7 @@ impl SecretService for Api {
         {
             labels.insert(STACK_LABEL.to_owned(), stack);
         }
-        let id = ConfigId::from_random(clock::random());
+        let id = ConfigId::from_random(rand::random());
         let labels: BTreeMap<String, String> = labels.into_iter().collect();
         let command = |access: &AccessState, key: &ClusterKey| {
             Ok(AccessCommand::SetSecret {

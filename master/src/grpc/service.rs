@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use skein_common::{Revision, ServiceId, service::ServiceSpec};
-use skein_master_consensus::{clock, store::Store};
+use skein_master_consensus::store::Store;
 use skein_master_planner::spec_warnings::spec_warnings;
 use skein_master_state::{CommandKind, Outcome, Rejection, command::ObjectKind, state::Service};
 use skein_proto::v1::{self, service_service_server::ServiceService};
@@ -26,7 +26,7 @@ impl ServiceService for Api {
         request: Request<v1::CreateServiceRequest>,
     ) -> Answer<v1::CreateServiceResponse> {
         let (spec, write) = decode::create_service(request.into_inner()).map_err(CallError::from)?;
-        let id = ServiceId::from_random(clock::random());
+        let id = ServiceId::from_random(rand::random());
         let written = write.run(&self.store, CommandKind::CreateService { id, spec: spec.clone() }).await?;
         let warnings = spec_warnings(&written.state, &spec);
         let mut service = shown(&written)?;
@@ -127,7 +127,7 @@ impl ServiceService for Api {
     async fn run_job(&self, request: Request<v1::RunJobRequest>) -> Answer<v1::RunJobResponse> {
         let (reference, expected, write) = decode::run_job(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
-        let run = ServiceId::from_random(clock::random());
+        let run = ServiceId::from_random(rand::random());
         let written = write.run(&self.store, CommandKind::RunJob { id, expected, run }).await?;
         let mut run = shown(&written)?;
         if write.validate_only && !run.owner_id.is_empty() {
@@ -205,7 +205,7 @@ async fn apply(
         let kind = match store.snapshot().service_by_name(&spec.name) {
             Some(service) => CommandKind::UpdateService { id: service.id, expected, spec: spec.clone() },
             None => {
-                let id = ServiceId::from_random(clock::random());
+                let id = ServiceId::from_random(rand::random());
                 CommandKind::CreateService { id, spec: spec.clone() }
             }
         };

@@ -2,22 +2,21 @@
 //!
 //! See `cluster_metrics` for how and when the values are computed.
 
-use std::{
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
-    time::Duration,
-};
+use std::{sync::OnceLock, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     NodeId, Timestamp,
     usage::{HostUsage, InstanceUsage},
 };
-use skein_master_consensus::{clock::Beginning, meter::Meter, store::Store};
+use skein_master_consensus::{meter::Meter, store::Store};
 use skein_master_metrics::{
     backfill::Backfill,
     catalogue::StoreFacts,
     instance_counters::InstanceCounters,
     series::{Sample, SeriesStore},
 };
+use skein_shell::clock::Beginning;
 use tokio::sync::watch;
 
 /// The longest range that a query may cover.
@@ -57,7 +56,7 @@ impl Default for MetricHistory {
 impl MetricHistory {
     /// Locks the history. Recording waits while a query holds the lock.
     pub fn lock(&self) -> MutexGuard<'_, SeriesStore> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        self.store.lock()
     }
 
     /// Notifies of each new recording, after which alert rules are evaluated.
@@ -67,7 +66,7 @@ impl MetricHistory {
     }
 
     fn began(&self) -> MutexGuard<'_, (Beginning, Duration)> {
-        self.began.lock().unwrap_or_else(PoisonError::into_inner)
+        self.began.lock()
     }
 
     /// How long the history has been recorded. While it is short, alerts do not conclude anything from missing samples.
@@ -96,7 +95,7 @@ impl MetricHistory {
         self.look_at_clock();
         // Use the cluster's time, because alerts compare samples with times in the state.
         let now = store.now();
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner).look(&store.snapshot());
+        self.tally.lock().look(&store.snapshot());
         let samples = sample(now);
         // At the first recording some agents have not connected yet. A sum over the others would stay in the history as
         // a wrong value.
@@ -110,7 +109,7 @@ impl MetricHistory {
     }
 
     fn past(&self) -> MutexGuard<'_, Backfill> {
-        self.past.lock().unwrap_or_else(PoisonError::into_inner)
+        self.past.lock()
     }
 
     /// Stores what a node measured before this master became the leader.
@@ -119,7 +118,7 @@ impl MetricHistory {
     }
 
     pub fn counters(&self) -> InstanceCounters {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.tally.lock().clone()
     }
 
     pub fn facts(&self) -> StoreFacts {

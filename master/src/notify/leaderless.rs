@@ -12,11 +12,12 @@ use skein_common::{
     Timestamp,
     alert::{ALERT_NAME, Alert, AlertPhase, GroupKey, LabelSet, Receiver, ReceiverKind, SEVERITY},
 };
-use skein_master_consensus::{clock, store::Store};
+use skein_master_consensus::store::Store;
 use skein_master_metrics::alerting::{
     ALERTMANAGER_REPEAT, NO_LEADER, Notice, NoticeAlert, is_silenced, receivers_of,
 };
 use skein_master_state::alerts::Alerts;
+use skein_shell::clock;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 

@@ -19,7 +19,6 @@ use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use skein_common::pool::{ExecProvider, PoolNode, PoolSpec};
-use skein_master_consensus::clock;
 use skein_master_planner::node_pools::{Call, Failures, Listing, Machine, MachineState};
 use skein_shell::settings::with_causes;
 use tokio::time::{Instant, sleep};
@@ -294,7 +293,7 @@ fn read_back(file: &mut File) -> String {
 
 /// Creates a temporary file that is deleted as soon as it is closed.
 fn unnamed_file() -> io::Result<File> {
-    let path: PathBuf = std::env::temp_dir().join(format!("skein-provider-{:016x}", clock::random()));
+    let path: PathBuf = std::env::temp_dir().join(format!("skein-provider-{:016x}", rand::random::<u64>()));
     let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;
     Ok(file)

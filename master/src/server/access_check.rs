@@ -44,15 +44,6 @@ use crate::{
 const AUTHORIZATION: &str = "authorization";
 /// The only call that accepts a key which has expired.
 const RENEW_NODE_KEY: &str = "/skein.v1.JoinService/RenewNodeKey";
-/// Calls that answer with keys or give lasting access.
-const KEYS: [&str; 6] = [
-    "/skein.v1.JoinService/JoinMaster",
-    "/skein.v1.AccessService/CreateToken",
-    "/skein.v1.AccessService/SetUser",
-    "/skein.v1.BackupService/GetBackupKey",
-    "/skein.v1.ClusterKeyService/LockMasters",
-    "/skein.v1.ClusterKeyService/StoreClusterKey",
-];
 /// Unknown tokens and keys that are looked up with the newest state at the same time; others are refused at once.
 const LOOKUPS: usize = 32;
 /// A token can expire while a stream is open, and a full disk can have room again for a cluster key.
@@ -222,7 +213,10 @@ impl AccessCheck {
                 return Ok((forward_to_leader::caller(headers).unwrap_or(Caller::Unknown), None));
             }
             // What is given away here would stay valid after the cluster is secured.
-            Some(PeerKind::Plain) if self.security.has_key() && KEYS.contains(&path) => {
+            Some(PeerKind::Plain)
+                if self.security.has_key()
+                    && Method::at(path).is_some_and(|method| method.requires_tls()) =>
+            {
                 return Err(AccessError::NotEncrypted);
             }
             Some(PeerKind::Plain) | None if self.security.accepts_plain() => {

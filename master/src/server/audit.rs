@@ -12,15 +12,16 @@ use std::{
     net::IpAddr,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, PoisonError},
+    sync::Arc,
     thread::{self, JoinHandle},
     time::Duration,
 };
 
+use parking_lot::{Condvar, Mutex};
 use serde::Serialize;
 use skein_common::{Timestamp, access::Caller};
-use skein_master_consensus::clock;
 use skein_proto::{Method, v1::Access};
+use skein_shell::clock;
 use tonic::{Code, codegen::http::HeaderMap};
 
 use crate::{current_call::Call, listener::Peer, status::AccessError};
@@ -169,7 +170,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.waiting.lines.lock().unwrap_or_else(PoisonError::into_inner).has_ended = true;
+        self.waiting.lines.lock().has_ended = true;
         self.waiting.changed.notify_one();
         // It cannot have panicked, and nothing could be done about it.
         let _ = self.thread.take().map(JoinHandle::join);
@@ -178,7 +179,7 @@ impl Drop for Writer {
 
 impl Waiting {
     fn add(&self, record: Record) {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.lines.lock();
         if lines.bytes >= MAX_WAITING {
             if !mem::replace(&mut lines.lost, true) {
                 tracing::warn!("the disk is too slow for the audit log: lines are being dropped");
@@ -196,12 +197,10 @@ impl Waiting {
 
     /// Puts the next records into `records`, which is empty. Returns `false` when there are no more.
     fn take(&self, records: &mut Vec<Record>) -> bool {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_idle = |lines: &mut Lines| lines.records.is_empty() && !lines.has_ended;
-        let lines = self.changed.wait_while(lines, is_idle).unwrap_or_else(PoisonError::into_inner);
-        // More lines follow until then, and only the end is told.
-        let gathered = self.changed.wait_timeout_while(lines, GATHER, |lines| !lines.has_ended);
-        let (mut lines, _) = gathered.unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.lines.lock();
+        self.changed.wait_while(&mut lines, |lines| lines.records.is_empty() && !lines.has_ended);
+        // Collect more lines for a while. Only a shutdown ends this wait early.
+        self.changed.wait_while_for(&mut lines, |lines| !lines.has_ended, GATHER);
         mem::swap(records, &mut lines.records);
         (lines.bytes, lines.lost) = (0, false);
         !records.is_empty()

@@ -3,11 +3,9 @@
 //! Invariant: `skein_master_state::drain` makes the decisions. This module only shares the state and wakes the
 //! dispatcher when a decision is needed.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{InstanceId, NodeId};
 use skein_master_state::drain::Drains;
 use tokio::sync::Notify;
@@ -21,7 +19,7 @@ pub struct DrainProgress {
 impl DrainProgress {
     /// Locks the state; hold it only briefly.
     pub fn lock(&self) -> MutexGuard<'_, Drains> {
-        self.drains.lock().unwrap_or_else(PoisonError::into_inner)
+        self.drains.lock()
     }
 
     /// The balancer of this node uses this entry of the endpoint book, and still has requests in flight to these

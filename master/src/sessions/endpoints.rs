@@ -2,8 +2,7 @@
 //!
 //! Invariant: `skein_master_state::endpoints` decides what is written and what is sent.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use skein_master_state::endpoints::EndpointBook;
 
 #[derive(Debug, Default)]
@@ -12,6 +11,6 @@ pub struct EndpointVersions(Mutex<EndpointBook>);
 impl EndpointVersions {
     /// Locks the book; hold it only briefly.
     pub fn lock(&self) -> MutexGuard<'_, EndpointBook> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -7,10 +7,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     InstanceId, NodeId,
     assignment::Assignment,
@@ -38,7 +39,7 @@ struct HeldByNode {
 
 impl HeldInstances {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, HeldByNode>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the start of a session. `reports` covers all of the agent's instances.

@@ -7,9 +7,10 @@
 use std::{
     collections::{BTreeSet, HashMap},
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::{InstanceId, NodeId, SessionId};
 use skein_proto::v1::{StartExec, StartLogs, StartVolumeTask};
 use tokio::sync::Notify;
@@ -74,7 +75,7 @@ impl Mailbox {
     }
 
     fn put(&self, write: impl FnOnce(&mut Inbox)) {
-        write(&mut self.inbox.lock().unwrap_or_else(PoisonError::into_inner));
+        write(&mut self.inbox.lock());
         self.wake.notify_one();
     }
 
@@ -144,7 +145,7 @@ impl Mailbox {
     /// Empties the inbox.
     #[must_use]
     pub fn take(&self) -> Inbox {
-        mem::take(&mut self.inbox.lock().unwrap_or_else(PoisonError::into_inner))
+        mem::take(&mut self.inbox.lock())
     }
 }
 
@@ -156,7 +157,7 @@ impl Registry {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Mailbox>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Registers the node's session. The previous session is notified that it was replaced.

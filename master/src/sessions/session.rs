@@ -19,7 +19,6 @@ use skein_common::{
     node::Liveness,
     usage::{HostUsage, InstanceUsage},
 };
-use skein_master_consensus::clock;
 use skein_master_state::{
     ClusterState, Command, CommandKind,
     assignment_sync::SentAssignments,
@@ -188,7 +187,7 @@ impl<'a> Session<'a> {
         outbox: &'a Outbox<v1::SessionResponse>,
         hello: &Hello,
     ) -> Result<Self, SessionError> {
-        let session = SessionId::from_random(clock::random());
+        let session = SessionId::from_random(rand::random());
         let mailbox = Mailbox::new(session, hello.node_id, hello.incarnation, hello.description.balances);
         let mailbox = Arc::new(mailbox.with_volume_tasks(hello.runs_volume_tasks));
         context.dispatch.registry.enter(mailbox.clone())?;

@@ -3,7 +3,7 @@
 //! Invariant: the result of a backup is recorded only if the cluster uses volume backups, because masters of earlier
 //! versions do not support that command.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use skein_common::{NodeId, ServiceId, service::BackupMethod};
 use skein_master_state::{
@@ -160,7 +160,7 @@ impl LeaderVolumes {
     }
 
     fn begins_to_prune(&self, service: Option<ServiceId>) -> bool {
-        let mut pruned = self.pruned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pruned = self.pruned.lock();
         let is_recent = |last: &Instant| last.elapsed() < PRUNE_EVERY;
         let was_done = match service {
             Some(_) => pruned.get(&service).is_some_and(is_recent),

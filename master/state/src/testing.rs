@@ -111,10 +111,7 @@ pub fn node(name: &str) -> NodeDescription {
 /// Derives well-distributed bits from a counter (SplitMix64).
 #[must_use]
 pub const fn mix(counter: u64) -> u64 {
-    let mut z = counter.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    skein_common::random::mix(counter.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
 /// A state, a clock, and agents that execute their assignments on demand.

@@ -75,10 +75,13 @@ fn has_plain_fields(message: &MessageDescriptor) -> bool {
         && message.child_messages().all(|child| child.is_map_entry() && has_plain_fields(&child))
 }
 
-/// The path of each call with the number of its access and whether it answers with a stream, sorted by path.
+/// The rows of `CALLS` in `skein-proto`, sorted by path.
 fn access_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let option =
         pool.get_extension_by_name("skein.v1.access").ok_or("the option skein.v1.access is missing")?;
+    let tls = pool
+        .get_extension_by_name("skein.v1.requires_tls")
+        .ok_or("the option skein.v1.requires_tls is missing")?;
     let mut calls = BTreeMap::new();
     for service in pool.services().filter(|service| service.full_name() != CALLED_BY_MASTERS) {
         for method in service.methods() {
@@ -94,12 +97,13 @@ fn access_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
                 }
             };
             let call = format!("/{}/{}", service.full_name(), method.name());
-            calls.insert(call, (access, method.is_server_streaming()));
+            let requires_tls = options.get_extension(&tls).as_bool() == Some(true);
+            calls.insert(call, (access, method.is_server_streaming(), requires_tls));
         }
     }
     let rows: String = calls
         .iter()
-        .map(|(path, (access, is_stream))| format!("({path:?}, {access}, {is_stream}),\n"))
+        .map(|(path, (access, is_stream, tls))| format!("({path:?}, {access}, {is_stream}, {tls}),\n"))
         .collect();
     Ok(format!("&[\n{rows}]"))
 }

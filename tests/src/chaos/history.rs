@@ -9,13 +9,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
 use skein_proto::v1::{
     GetServiceRequest, Service, UpdateServiceRequest, WatchServicesRequest,
     service_service_client::ServiceServiceClient, watch_services_response::Message,
@@ -123,7 +124,7 @@ impl History {
     pub async fn end(mut self) -> Record {
         self.stop.cancel();
         while self.clients.join_next().await.is_some() {}
-        let (last, gap) = *self.log.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let (last, gap) = *self.log.last.lock();
         Record { longest_gap: gap.max(last.elapsed()), log: self.log }
     }
 }
@@ -150,20 +151,20 @@ impl Record {
             acknowledged: log.acknowledged.load(SeqCst),
             reads: log.reads.load(SeqCst),
             longest_gap: self.longest_gap,
-            violations: log.violations.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            violations: log.violations.lock().clone(),
         }
     }
 }
 
 impl Log {
     fn violation(&self, text: String) {
-        self.violations.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+        self.violations.lock().push(text);
     }
 
     fn acknowledge(&self, register: &Register, value: u64) {
         register.acknowledged.fetch_max(value, SeqCst);
         self.acknowledged.fetch_add(1, SeqCst);
-        let (last, gap) = &mut *self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let (last, gap) = &mut *self.last.lock();
         *gap = (*gap).max(last.elapsed());
         *last = Instant::now();
     }

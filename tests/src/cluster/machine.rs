@@ -8,12 +8,13 @@ use std::{
     fmt, fs,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use parking_lot::Mutex;
 use skein_agent::agent::AgentConfig;
 use skein_common::{Resources, node::Platform};
 use skein_master::{
@@ -95,7 +96,7 @@ impl MasterMachine {
         let fatal = self.fatal.clone();
         config.fatal = FatalHandler::new(move |reason| {
             if !fatal.killed.load(Ordering::SeqCst) {
-                fatal.reasons.lock().unwrap_or_else(PoisonError::into_inner).push(reason.to_owned());
+                fatal.reasons.lock().push(reason.to_owned());
             }
         });
         Ok(config)
@@ -132,7 +133,7 @@ impl MasterMachine {
     }
 
     fn check_alive(&self) -> Result<()> {
-        let reasons = self.fatal.reasons.lock().unwrap_or_else(PoisonError::into_inner);
+        let reasons = self.fatal.reasons.lock();
         ensure!(reasons.is_empty(), "{} had given up: {reasons:?}", self.name);
         Ok(())
     }

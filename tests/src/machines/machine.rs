@@ -5,11 +5,12 @@ use std::{
     io::Write as _,
     path::{Path, PathBuf},
     process::{Output, Stdio},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 use tokio::{
     process::{Child, Command},
     sync::OnceCell,
@@ -228,8 +229,8 @@ impl Machine {
         self.power().as_mut().is_none_or(|parent| !matches!(parent.try_wait(), Ok(None)))
     }
 
-    fn power(&self) -> std::sync::MutexGuard<'_, Option<Child>> {
-        self.0.power.lock().unwrap_or_else(PoisonError::into_inner)
+    fn power(&self) -> parking_lot::MutexGuard<'_, Option<Child>> {
+        self.0.power.lock()
     }
 
     fn console(&self) -> String {

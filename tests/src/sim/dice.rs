@@ -5,22 +5,20 @@
 
 use std::ops::Range;
 
+use skein_common::random::SplitMix64;
+
 /// A source of random numbers.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct Dice(SplitMix64);
 
 impl Dice {
     #[must_use]
     pub const fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(SplitMix64::new(seed))
     }
 
     pub fn bits(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
+        self.0.next_u64()
     }
 
     /// Returns a number from the range, or its start if it is empty.
@@ -64,15 +62,6 @@ impl Dice {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_seed_repeats() {
-        let draw = |seed| (0..5).map(|_| Dice::new(seed).bits()).collect::<Vec<_>>();
-        assert_eq!(draw(7), draw(7));
-        assert_ne!(draw(7), draw(8));
-        // The published first output of SplitMix64 for seed 0.
-        assert_eq!(Dice::new(0).bits(), 0xe220_a839_7b1d_cdaf);
-    }
 
     #[test]
     fn weights_of_zero_are_never_drawn() {

@@ -5,11 +5,9 @@
 //! the latest table when it is ready, which coalesces consecutive changes into one pass. Its reports go only to the
 //! session that sent the table, because each leader restarts the generation count.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_agent_core::{EndpointTable, UpdateOutcome};
 use skein_common::{
     InstanceId, ServiceId,
@@ -44,7 +42,7 @@ pub(super) struct Snapshot {
 
 impl EndpointFeed {
     fn lock(&self) -> MutexGuard<'_, Newest> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newest.lock()
     }
 
     pub(super) fn applied(&self) -> watch::Receiver<AppliedEndpoints> {

@@ -6,10 +6,13 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use skein_common::{InstanceId, service::Algorithm};
+use skein_common::{
+    InstanceId,
+    random::{SplitMix64, mix},
+    service::Algorithm,
+};
 
 use super::{
-    dice::{Dice, mix},
     endpoint_load::NotTaken,
     endpoint_set::{EndpointSet, Lease, Member},
 };
@@ -72,11 +75,11 @@ impl EndpointSet {
         &self,
         algorithm: &Algorithm,
         request: &EndpointRequest<'_>,
-        dice: &mut Dice,
+        random: &mut SplitMix64,
     ) -> Result<Lease, NoEndpoint> {
         // Other threads may take the last room of the chosen endpoint; after a few attempts all are busy.
         for _ in 0..RACES {
-            let Some(index) = self.pick(algorithm, request, dice) else { break };
+            let Some(index) = self.pick(algorithm, request, random) else { break };
             match self.lease(index, request.limit, !request.tried.is_empty()) {
                 Ok(lease) => return Ok(lease),
                 Err(NotTaken::Full) => {}
@@ -87,14 +90,19 @@ impl EndpointSet {
         Err(if is_served { NoEndpoint::Busy } else { NoEndpoint::None })
     }
 
-    fn pick(&self, algorithm: &Algorithm, request: &EndpointRequest<'_>, dice: &mut Dice) -> Option<usize> {
+    fn pick(
+        &self,
+        algorithm: &Algorithm,
+        request: &EndpointRequest<'_>,
+        random: &mut SplitMix64,
+    ) -> Option<usize> {
         if let Some(index) = self.previous(request) {
             return Some(index);
         }
         let first = if self.prefers_near(request) { Among::Near } else { Among::Far };
-        self.pick_among(first, algorithm, request, dice)
-            .or_else(|| self.pick_among(Among::All, algorithm, request, dice))
-            .or_else(|| self.last_resort(request, dice))
+        self.pick_among(first, algorithm, request, random)
+            .or_else(|| self.pick_among(Among::All, algorithm, request, random))
+            .or_else(|| self.last_resort(request, random))
     }
 
     fn pick_among(
@@ -102,16 +110,16 @@ impl EndpointSet {
         among: Among,
         algorithm: &Algorithm,
         request: &EndpointRequest<'_>,
-        dice: &mut Dice,
+        random: &mut SplitMix64,
     ) -> Option<usize> {
         match algorithm {
             Algorithm::RoundRobin => self.next_in_turn(among, request),
-            Algorithm::Random => self.draw(among, request, dice),
-            Algorithm::LeastRequests => self.less_loaded(among, request, dice),
-            Algorithm::Adaptive => self.quickest_cold(among, request, dice),
+            Algorithm::Random => self.draw(among, request, random),
+            Algorithm::LeastRequests => self.less_loaded(among, request, random),
+            Algorithm::Adaptive => self.quickest_cold(among, request, random),
             Algorithm::ConsistentHash { .. } => match request.key {
                 Some(key) => self.owner(key, among, request),
-                None => self.draw(among, request, dice),
+                None => self.draw(among, request, random),
             },
         }
     }
@@ -145,21 +153,21 @@ impl EndpointSet {
     }
 
     /// Endpoints that are out are better than none.
-    fn last_resort(&self, request: &EndpointRequest<'_>, dice: &mut Dice) -> Option<usize> {
+    fn last_resort(&self, request: &EndpointRequest<'_>, random: &mut SplitMix64) -> Option<usize> {
         let count = self.members.iter().filter(|member| has_room(member, request)).count();
-        let nth = usize::try_from(dice.below(count as u64)).unwrap_or(0);
+        let nth = usize::try_from(random.below(count as u64)).unwrap_or(0);
         (0..self.members.len()).filter(|index| has_room(&self.members[*index], request)).nth(nth)
     }
 
     /// Draws by weight; each draw is independent.
-    fn draw(&self, among: Among, request: &EndpointRequest<'_>, dice: &mut Dice) -> Option<usize> {
+    fn draw(&self, among: Among, request: &EndpointRequest<'_>, random: &mut SplitMix64) -> Option<usize> {
         let positions = self.positions(among);
         if positions.is_empty() {
             return None;
         }
         if self.is_even(request.now) {
             for _ in 0..DRAWS {
-                let drawn = usize::try_from(dice.below(positions.len() as u64)).unwrap_or(0);
+                let drawn = usize::try_from(random.below(positions.len() as u64)).unwrap_or(0);
                 let index = positions[drawn];
                 if self.is_open(&self.members[index], request) {
                     return Some(index);
@@ -167,7 +175,7 @@ impl EndpointSet {
             }
         }
         let total: u64 = self.open(among, request).map(|(_, member)| self.weight(member, request.now)).sum();
-        let mut at = dice.below(total);
+        let mut at = random.below(total);
         let found = self.open(among, request).find(|(_, member)| {
             let weight = self.weight(member, request.now);
             let is_here = at < weight;
@@ -177,9 +185,14 @@ impl EndpointSet {
         found.map(|(index, _)| index)
     }
 
-    fn less_loaded(&self, among: Among, request: &EndpointRequest<'_>, dice: &mut Dice) -> Option<usize> {
-        let first = self.draw(among, request, dice)?;
-        let second = self.another(&[first], among, request, dice).unwrap_or(first);
+    fn less_loaded(
+        &self,
+        among: Among,
+        request: &EndpointRequest<'_>,
+        random: &mut SplitMix64,
+    ) -> Option<usize> {
+        let first = self.draw(among, request, random)?;
+        let second = self.another(&[first], among, request, random).unwrap_or(first);
         Some(if self.is_less_loaded(second, first, request.now) { second } else { first })
     }
 
@@ -197,15 +210,20 @@ impl EndpointSet {
         known: &[usize],
         among: Among,
         request: &EndpointRequest<'_>,
-        dice: &mut Dice,
+        random: &mut SplitMix64,
     ) -> Option<usize> {
-        (0..DRAWS).find_map(|_| self.draw(among, request, dice).filter(|index| !known.contains(index)))
+        (0..DRAWS).find_map(|_| self.draw(among, request, random).filter(|index| !known.contains(index)))
     }
 
-    fn quickest_cold(&self, among: Among, request: &EndpointRequest<'_>, dice: &mut Dice) -> Option<usize> {
-        let mut drawn = [self.draw(among, request, dice)?; CANDIDATES];
+    fn quickest_cold(
+        &self,
+        among: Among,
+        request: &EndpointRequest<'_>,
+        random: &mut SplitMix64,
+    ) -> Option<usize> {
+        let mut drawn = [self.draw(among, request, random)?; CANDIDATES];
         for count in 1..CANDIDATES {
-            drawn[count] = self.another(&drawn[..count], among, request, dice).unwrap_or(drawn[0]);
+            drawn[count] = self.another(&drawn[..count], among, request, random).unwrap_or(drawn[0]);
         }
         let hot_above = self.learn_hot(&drawn);
         let is_cold = |index: &usize| per_mille(self.members[*index].load.in_flight()) <= hot_above;

@@ -5,15 +5,24 @@
 
 use std::{
     sync::{
-        Mutex, OnceLock, PoisonError,
+        OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use skein_common::load::{BUCKETS, Counts, Endings, Latencies, bucket_of};
 
-use super::endpoint_load::Outcome;
+/// Whether the result of a request counts against the endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Success,
+    /// No connection, no response in time, a broken connection, or status 502, 503 or 504.
+    Failure,
+    /// The endpoint is not to blame.
+    Unknown,
+}
 
 /// The result of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,7 +150,7 @@ impl Meter {
 
     /// Returns the counts since the last call.
     pub(super) fn take_new_counts(&self) -> Counts {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.lock();
         let counts = self.counts();
         let news = counts.since(&told);
         *told = counts;

@@ -17,8 +17,8 @@ use skein_common::{
 };
 
 use super::{
-    counters::{Ending, Meter},
-    ejection::{Failures, Reaction},
+    counters::{Ending, Meter, Outcome},
+    endpoint_failures::{Failures, Reaction, millis},
 };
 
 /// The bit of [`Load::leases`] that forbids new leases.
@@ -30,16 +30,6 @@ const FAILED_LATENCY: Duration = Duration::from_secs(1);
 const SMOOTHING: u64 = 8;
 /// A latency this old counts half, so that a slow endpoint is tried again.
 const HALVED_AFTER_MS: u64 = 5_000;
-/// Whether the result of a request counts against the endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    Success,
-    /// No connection, no response in time, a broken connection, or status 502, 503 or 504.
-    Failure,
-    /// The endpoint is not to blame.
-    Unknown,
-}
-
 /// Live counters of one endpoint, shared by all threads and all sets that contain it.
 #[derive(Debug, Default)]
 pub struct Load {
@@ -178,8 +168,4 @@ impl Load {
         self.latency_us.store(next, Relaxed);
         self.latency_at_ms.store(millis(now), Relaxed);
     }
-}
-
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -6,16 +6,14 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use skein_common::InstanceId;
+use parking_lot::{Mutex, MutexGuard};
+use skein_common::{InstanceId, random::mix};
 
-use super::{
-    dice::mix,
-    endpoint_load::{Load, NotTaken},
-};
+use super::endpoint_load::{Load, NotTaken};
 
 /// Slow start: the share of a new endpoint begins at this many thousandths of its weight.
 const RAMP_FROM: u64 = 100;
@@ -131,7 +129,7 @@ impl EndpointSet {
     }
 
     pub(super) fn credit(&self) -> MutexGuard<'_, Vec<i64>> {
-        self.credit.lock().unwrap_or_else(PoisonError::into_inner)
+        self.credit.lock()
     }
 
     pub(super) fn lease(&self, index: usize, limit: u32, again: bool) -> Result<Lease, NotTaken> {

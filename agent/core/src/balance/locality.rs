@@ -65,11 +65,12 @@ mod tests {
     use proptest::prelude::*;
     use skein_common::{
         InstanceId,
+        random::SplitMix64,
         service::{Algorithm, Ejection},
     };
 
     use super::*;
-    use crate::balance::{Dice, Ending, Endpoint, Lease};
+    use crate::balance::{Ending, Endpoint, Lease};
 
     const NOW: Duration = Duration::from_secs(1_000);
     const ALGORITHMS: [Algorithm; 4] =
@@ -90,8 +91,8 @@ mod tests {
         EndpointRequest { now: NOW, key: None, previous: None, tried: &[], limit }
     }
 
-    fn take(set: &EndpointSet, algorithm: &Algorithm, dice: &mut Dice) -> Lease {
-        set.choose(algorithm, &request(100_000), dice).unwrap()
+    fn take(set: &EndpointSet, algorithm: &Algorithm, random: &mut SplitMix64) -> Lease {
+        set.choose(algorithm, &request(100_000), random).unwrap()
     }
 
     fn in_flight(set: &EndpointSet, is_near: bool) -> u64 {
@@ -102,41 +103,41 @@ mod tests {
     #[test]
     fn near_until_it_is_full_and_then_a_multiple_of_the_others() {
         for algorithm in &ALGORITHMS {
-            let (set, mut dice) = (set(1, 2), Dice::seeded(1));
-            let mut held: Vec<Lease> = (0..8).map(|_| take(&set, algorithm, &mut dice)).collect();
+            let (set, mut random) = (set(1, 2), SplitMix64::new(1));
+            let mut held: Vec<Lease> = (0..8).map(|_| take(&set, algorithm, &mut random)).collect();
             assert_eq!((in_flight(&set, true), in_flight(&set, false)), (8, 0), "{algorithm:?}");
-            held.extend((0..52).map(|_| take(&set, algorithm, &mut dice)));
+            held.extend((0..52).map(|_| take(&set, algorithm, &mut random)));
             // 8, and 4 times what each of the others has.
             assert_eq!((in_flight(&set, true), in_flight(&set, false)), (42, 18), "{algorithm:?}");
             drop(held);
-            assert!(take(&set, algorithm, &mut dice).endpoint.is_near);
+            assert!(take(&set, algorithm, &mut random).endpoint.is_near);
         }
     }
 
     #[test]
     fn who_is_near_and_out_or_full_or_tried_is_passed_over() {
-        let (set, mut dice) = (set(1, 2), Dice::seeded(1));
+        let (set, mut random) = (set(1, 2), SplitMix64::new(1));
         let rule = Ejection { failures: 1, time: Duration::from_secs(30) };
-        let lease = take(&set, &Algorithm::Random, &mut dice);
+        let lease = take(&set, &Algorithm::Random, &mut random);
         let tried = [lease.endpoint.instance];
         let elsewhere = set
-            .choose(&Algorithm::Random, &EndpointRequest { tried: &tried, ..request(9) }, &mut dice)
+            .choose(&Algorithm::Random, &EndpointRequest { tried: &tried, ..request(9) }, &mut random)
             .unwrap();
         assert!(!elsewhere.endpoint.is_near, "tried");
-        assert!(!set.choose(&Algorithm::Random, &request(1), &mut dice).unwrap().endpoint.is_near, "full");
+        assert!(!set.choose(&Algorithm::Random, &request(1), &mut random).unwrap().endpoint.is_near, "full");
         assert!(set.note(&lease, Ending::Broken, Duration::ZERO, NOW, rule));
         drop(lease);
         for algorithm in &ALGORITHMS {
-            assert!(!take(&set, algorithm, &mut dice).endpoint.is_near, "out: {algorithm:?}");
+            assert!(!take(&set, algorithm, &mut random).endpoint.is_near, "out: {algorithm:?}");
         }
     }
 
     #[test]
     fn without_both_kinds_all_are_alike() {
         for (near, far) in [(3, 0), (0, 3)] {
-            let (set, mut dice) = (set(near, far), Dice::seeded(1));
+            let (set, mut random) = (set(near, far), SplitMix64::new(1));
             for _ in 0..300 {
-                take(&set, &Algorithm::RoundRobin, &mut dice);
+                take(&set, &Algorithm::RoundRobin, &mut random);
             }
             assert!(set.members.iter().all(|member| member.load.chosen() == 100));
         }
@@ -149,8 +150,8 @@ mod tests {
         let warm = EndpointSet::default().succeed(&far, slow, Duration::ZERO);
         let near = set(1, 0).members[0].endpoint;
         let set = warm.succeed(&[&[near][..], &far].concat(), slow, NOW);
-        let mut dice = Dice::seeded(1);
-        let held: Vec<Lease> = (0..40).map(|_| take(&set, &Algorithm::LeastRequests, &mut dice)).collect();
+        let mut random = SplitMix64::new(1);
+        let held: Vec<Lease> = (0..40).map(|_| take(&set, &Algorithm::LeastRequests, &mut random)).collect();
         assert!(in_flight(&set, true) <= 6, "{}", in_flight(&set, true));
         drop(held);
     }
@@ -165,7 +166,7 @@ mod tests {
             algorithm in 0usize..4,
             seed: u64,
         ) {
-            let (set, mut dice, mut held) = (set(near, far), Dice::seeded(seed), Vec::new());
+            let (set, mut random, mut held) = (set(near, far), SplitMix64::new(seed), Vec::new());
             for (begins, which) in steps {
                 if !begins && !held.is_empty() {
                     held.swap_remove(which % held.len());
@@ -173,7 +174,7 @@ mod tests {
                 }
                 let (here, there) = (in_flight(&set, true), in_flight(&set, false));
                 let room = (NEAR_FREE * near as u64) as f64 + NEAR_TIMES as f64 * there as f64 * near as f64 / far as f64;
-                let lease: Lease = take(&set, &ALGORITHMS[algorithm], &mut dice);
+                let lease: Lease = take(&set, &ALGORITHMS[algorithm], &mut random);
                 prop_assert_eq!(lease.endpoint.is_near, (here as f64) < room, "{} near, {} elsewhere", here, there);
                 held.push(lease);
             }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::endpoint_load::millis;
+use super::endpoint_failures::millis;
 
 /// The price of a retry; each first attempt earns [`EARNED`].
 const PRICE: u64 = 5;

@@ -8,10 +8,11 @@ use proptest::prelude::*;
 use skein_common::{
     InstanceId,
     load::{Counts, Endings, Out, OutCause},
+    random::SplitMix64,
     service::{Algorithm, Ejection, HashBy},
 };
 
-use super::{Dice, Ending, Endpoint, EndpointRequest, EndpointSet, NoEndpoint, RetryBudget, key};
+use super::{Ending, Endpoint, EndpointRequest, EndpointSet, NoEndpoint, RetryBudget, key};
 
 const NOW: Duration = Duration::from_secs(1_000);
 const RULE: Ejection = Ejection { failures: 5, time: Duration::from_secs(30) };
@@ -38,9 +39,9 @@ fn request_with(key: Option<u64>) -> EndpointRequest<'static> {
 
 /// How often each endpoint is chosen in `requests` that end at once.
 fn counts(set: &EndpointSet, algorithm: &Algorithm, requests: u64) -> Vec<u64> {
-    let mut dice = Dice::seeded(7);
+    let mut random = SplitMix64::new(7);
     for request in 0..requests {
-        set.choose(algorithm, &request_with(Some(key(&request.to_be_bytes()))), &mut dice).unwrap();
+        set.choose(algorithm, &request_with(Some(key(&request.to_be_bytes()))), &mut random).unwrap();
     }
     set.members().iter().map(|member| member.load.chosen()).collect()
 }
@@ -62,10 +63,10 @@ fn weights_are_shares() {
 #[test]
 fn round_robin_interleaves_smoothly() {
     let set = set(&[5, 1, 1]);
-    let mut dice = Dice::seeded(1);
+    let mut random = SplitMix64::new(1);
     let mut turns = String::new();
     for _ in 0..14 {
-        let lease = set.choose(&Algorithm::RoundRobin, &request_with(None), &mut dice).unwrap();
+        let lease = set.choose(&Algorithm::RoundRobin, &request_with(None), &mut random).unwrap();
         turns.push(char::from(b'a' + u8::try_from(lease.endpoint.instance.get() - 1).unwrap()));
     }
     assert_eq!(turns, "aabacaaaabacaa", "the sequence nginx documents");
@@ -73,22 +74,22 @@ fn round_robin_interleaves_smoothly() {
 
 #[test]
 fn nobody_is_told_apart_from_everybody_is_busy() {
-    let mut dice = Dice::seeded(1);
+    let mut random = SplitMix64::new(1);
     let nobody = EndpointSet::default();
     assert_eq!(
-        nobody.choose(&Algorithm::Random, &request_with(None), &mut dice).unwrap_err(),
+        nobody.choose(&Algorithm::Random, &request_with(None), &mut random).unwrap_err(),
         NoEndpoint::None
     );
     let unweighted = set(&[0, 0]);
-    assert_eq!(unweighted.choose(&HASH, &request_with(Some(1)), &mut dice).unwrap_err(), NoEndpoint::None);
+    assert_eq!(unweighted.choose(&HASH, &request_with(Some(1)), &mut random).unwrap_err(), NoEndpoint::None);
     for algorithm in
         [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH]
     {
         let set = set(&[1, 1]);
         let request = EndpointRequest { limit: 2, ..request_with(Some(1)) };
-        let held: Vec<_> = (0..4).map(|_| set.choose(&algorithm, &request, &mut dice).unwrap()).collect();
+        let held: Vec<_> = (0..4).map(|_| set.choose(&algorithm, &request, &mut random).unwrap()).collect();
         assert_eq!(
-            set.choose(&algorithm, &request, &mut dice).unwrap_err(),
+            set.choose(&algorithm, &request, &mut random).unwrap_err(),
             NoEndpoint::Busy,
             "{algorithm:?}"
         );
@@ -99,7 +100,7 @@ fn nobody_is_told_apart_from_everybody_is_busy() {
 
 #[test]
 fn a_retry_goes_elsewhere() {
-    let mut dice = Dice::seeded(1);
+    let mut random = SplitMix64::new(1);
     for algorithm in
         [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH]
     {
@@ -107,7 +108,7 @@ fn a_retry_goes_elsewhere() {
         for _ in 0..50 {
             let tried = [instance(1), instance(3)];
             let lease = set
-                .choose(&algorithm, &EndpointRequest { tried: &tried, ..request_with(Some(3)) }, &mut dice)
+                .choose(&algorithm, &EndpointRequest { tried: &tried, ..request_with(Some(3)) }, &mut random)
                 .unwrap();
             assert_eq!(lease.endpoint.instance, instance(2), "{algorithm:?}");
         }
@@ -119,7 +120,7 @@ fn who_leaves_takes_only_its_own_keys() {
     let before = set(&[100; 10]);
     let owner = |set: &EndpointSet, number: u64| {
         let request = request_with(Some(key(&number.to_be_bytes())));
-        set.choose(&HASH, &request, &mut Dice::seeded(1)).unwrap().endpoint.instance
+        set.choose(&HASH, &request, &mut SplitMix64::new(1)).unwrap().endpoint.instance
     };
     let owners: Vec<InstanceId> = (0..20_000).map(|number| owner(&before, number)).collect();
     let left = instance(4);
@@ -135,9 +136,9 @@ fn who_leaves_takes_only_its_own_keys() {
 #[test]
 fn a_hot_key_overflows_to_others() {
     let set = set(&[100; 4]);
-    let mut dice = Dice::seeded(1);
+    let mut random = SplitMix64::new(1);
     let held: Vec<_> =
-        (0..100).map(|_| set.choose(&HASH, &request_with(Some(9)), &mut dice).unwrap()).collect();
+        (0..100).map(|_| set.choose(&HASH, &request_with(Some(9)), &mut random).unwrap()).collect();
     let most = set.members().iter().map(|member| member.load.in_flight()).max().unwrap();
     assert!((25..=32).contains(&most), "{most} of 100 on one of four");
     drop(held);
@@ -225,10 +226,10 @@ fn who_has_left_is_not_taken_from_an_old_set() {
         [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH]
     {
         let old = set(&[1]);
-        let mut dice = Dice::seeded(1);
-        let held = old.choose(&algorithm, &request_with(Some(1)), &mut dice).unwrap();
+        let mut random = SplitMix64::new(1);
+        let held = old.choose(&algorithm, &request_with(Some(1)), &mut random).unwrap();
         old.members()[0].load.close();
-        let late = old.choose(&algorithm, &request_with(Some(1)), &mut dice);
+        let late = old.choose(&algorithm, &request_with(Some(1)), &mut random);
         assert_eq!(late.unwrap_err(), NoEndpoint::Superseded, "{algorithm:?}");
         assert_eq!(old.members()[0].load.in_flight(), 1, "what is under way goes on");
         drop(held);
@@ -306,17 +307,17 @@ fn checks_take_out_and_bring_back_and_never_more_than_half() {
 
 #[test]
 fn a_client_goes_back_to_the_endpoint_it_had_while_that_is_open() {
-    let mut dice = Dice::seeded(3);
+    let mut random = SplitMix64::new(3);
     for algorithm in [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive]
     {
         let set = set(&[1, 1, 1]);
-        let previous = set.choose(&algorithm, &request_with(None), &mut dice).unwrap().mark();
+        let previous = set.choose(&algorithm, &request_with(None), &mut random).unwrap().mark();
         let again = EndpointRequest { previous: Some(previous), limit: 5, ..request_with(None) };
-        let held: Vec<_> = (0..5).map(|_| set.choose(&algorithm, &again, &mut dice).unwrap()).collect();
+        let held: Vec<_> = (0..5).map(|_| set.choose(&algorithm, &again, &mut random).unwrap()).collect();
         assert!(held.iter().all(|lease| lease.mark() == previous), "{algorithm:?}");
-        assert_ne!(set.choose(&algorithm, &again, &mut dice).unwrap().mark(), previous, "it has no room");
+        assert_ne!(set.choose(&algorithm, &again, &mut random).unwrap().mark(), previous, "it has no room");
         let unknown = EndpointRequest { previous: Some(1), ..request_with(None) };
-        assert!(set.choose(&algorithm, &unknown, &mut dice).is_ok());
+        assert!(set.choose(&algorithm, &unknown, &mut random).is_ok());
     }
 }
 
@@ -358,7 +359,7 @@ fn few_keys_move_whoever_leaves_and_of_however_many() {
         let keys = 500 * count as u64;
         let owner = |set: &EndpointSet, number: u64| {
             let request = request_with(Some(key(&number.to_be_bytes())));
-            set.choose(&HASH, &request, &mut Dice::seeded(1)).unwrap().endpoint.instance
+            set.choose(&HASH, &request, &mut SplitMix64::new(1)).unwrap().endpoint.instance
         };
         let owners: Vec<InstanceId> = (0..keys).map(|number| owner(&before, number)).collect();
         for left in [1, count as u64 / 2 + 1] {
@@ -405,11 +406,11 @@ proptest! {
                 let lease = set.lease(index, 1_000, false).unwrap();
                 for _ in 0..5 { set.note(&lease, Ending::Unreachable, Duration::ZERO, NOW, RULE); }
             }
-            let mut dice = Dice::seeded(seed);
+            let mut random = SplitMix64::new(seed);
             let mut held = Vec::new();
             for key in &keys {
                 let in_open = set.members().iter().any(|m| m.endpoint.weight > 0 && !m.load.is_out(NOW) && m.load.in_flight() < limit);
-                match set.choose(&algorithm, &EndpointRequest { limit, ..request_with(Some(*key)) }, &mut dice) {
+                match set.choose(&algorithm, &EndpointRequest { limit, ..request_with(Some(*key)) }, &mut random) {
                     Ok(lease) => {
                         let member = set.members().iter().find(|m| m.endpoint == lease.endpoint).unwrap();
                         prop_assert!(member.endpoint.weight > 0 && member.load.in_flight() <= limit);

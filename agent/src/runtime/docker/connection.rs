@@ -10,7 +10,7 @@ use std::{
     future::Future,
     io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -18,6 +18,7 @@ use std::{
 
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, errors::Error as BollardError};
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
 use skein_common::Timestamp;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -177,8 +178,8 @@ impl Connection {
         docker.map_err(CallError::from)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Docker>> {
-        self.agreed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<Docker>> {
+        self.agreed.lock()
     }
 }
 

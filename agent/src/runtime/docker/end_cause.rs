@@ -10,12 +10,13 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bollard::{models::EventMessage, query_parameters::EventsOptions};
 use futures_util::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use skein_agent_core::{Interruption, interruption::End};
 use skein_common::Timestamp;
 use tokio::time;
@@ -23,7 +24,6 @@ use tokio::time;
 use super::{
     super::{ContainerStatus, ContainerView, RuntimeError},
     connection::Connection,
-    rfc3339,
 };
 
 /// The engine's default network. It does not exist if the engine is configured to have none.
@@ -87,7 +87,7 @@ impl Ends {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, EndedBy>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -97,7 +97,7 @@ async fn engine_started_at(connection: &Connection) -> Result<Option<Timestamp>,
         .call(limit, |docker| async move { docker.inspect_network(DEFAULT_NETWORK, None).await })
         .await;
     match answer {
-        Ok(network) => Ok(network.created.as_deref().and_then(rfc3339::parse)),
+        Ok(network) => Ok(network.created.as_deref().and_then(Timestamp::parse_rfc3339)),
         Err(error) if error.is(404) => Ok(connection.machine_started_at()),
         Err(error) => Err(error.on_read(DEFAULT_NETWORK)),
     }

@@ -18,6 +18,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use rand::RngExt;
+use skein_common::backoff::Backoff;
 use tokio::time::{self, Instant};
 
 use super::{
@@ -90,7 +91,8 @@ impl Events {
                 Some(RuntimeEvent::Reconnected)
             }
             Err(error) => {
-                let longer = (retry * 2).max(FIRST_RETRY).min(self.connection.limits.reconnect);
+                let longer =
+                    Backoff { initial: FIRST_RETRY, max: self.connection.limits.reconnect }.next(retry);
                 self.state = State::Away { told: true, retry: longer };
                 (!told).then(|| unavailable(&error))
             }

@@ -9,11 +9,12 @@ use std::{
     collections::BTreeMap,
     env, fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bollard::auth::DockerCredentials;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use skein_common::image::{HUB, HUB_HOST, login_secret, registry};
 use tokio::task;
@@ -112,7 +113,7 @@ impl Logins {
 
     fn note(&self, error: Option<&io::Error>) {
         let now = error.map(ToString::to_string).unwrap_or_default();
-        let mut known = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.trouble.lock();
         if let Some(error) = error
             && *known != now
         {

@@ -20,7 +20,6 @@ use super::{
     super::{LogLine, LogQuery, RuntimeError},
     call_error::CallError,
     connection::Connection,
-    rfc3339,
 };
 
 /// The engine itself splits lines that are longer.
@@ -192,7 +191,8 @@ fn push(ready: &mut VecDeque<LogLine>, since: Timestamp, from: &Unfinished, line
 /// `2026-11-23T15:01:01.007123456Z text`; all of it is text when it does not begin so.
 fn split_time(mut frame: Bytes) -> (Option<Timestamp>, Bytes) {
     let end = frame.iter().take(64).position(|byte| *byte == b' ');
-    let at = end.and_then(|end| std::str::from_utf8(frame.get(..end)?).ok()).and_then(rfc3339::parse);
+    let at =
+        end.and_then(|end| std::str::from_utf8(frame.get(..end)?).ok()).and_then(Timestamp::parse_rfc3339);
     if let (Some(end), Some(_)) = (end, at) {
         let _time = frame.split_to(end + 1);
     }

@@ -6,14 +6,11 @@
 //!
 //! See `agent/core` for retries and backoff, and `login` for credentials.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bollard::{models::CreateImageInfo, query_parameters::CreateImageOptions};
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use skein_agent_core::image_cleanup::with_tag;
 use tokio::time::{self, Instant};
 
@@ -32,11 +29,11 @@ pub(super) struct Progress(Arc<Mutex<Option<Instant>>>);
 
 impl Progress {
     fn note(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 
     fn is_older_than(&self, age: Duration) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none_or(|at| at.elapsed() >= age)
+        self.0.lock().is_none_or(|at| at.elapsed() >= age)
     }
 }
 

@@ -16,7 +16,6 @@ use skein_common::Timestamp;
 use super::{
     super::{ContainerSample, DiskBytes, MemoryLevels, RuntimeError, Throttling},
     connection::Connection,
-    rfc3339,
 };
 use crate::kernel_stats::{
     Stalls,
@@ -97,5 +96,5 @@ fn disk(devices: ContainerBlkioStats) -> Option<DiskBytes> {
 }
 
 fn read_at(text: Option<&str>) -> Option<Timestamp> {
-    text.and_then(rfc3339::parse)
+    text.and_then(Timestamp::parse_rfc3339)
 }

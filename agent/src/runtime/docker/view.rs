@@ -17,7 +17,7 @@ use skein_common::{Timestamp, instance::PortBinding};
 use super::{
     super::{ContainerStatus, ContainerView, Health, Owner},
     call_error::shortened,
-    exposed, labels, rfc3339,
+    exposed, labels,
 };
 
 /// What the engine reports when its own record of the exit code is missing.
@@ -33,7 +33,7 @@ pub(super) fn view(
     if !labels::belongs_to(&labels, owner) {
         return None;
     }
-    let created_at = container.created.as_deref().and_then(rfc3339::parse).unwrap_or_default();
+    let created_at = container.created.as_deref().and_then(Timestamp::parse_rfc3339).unwrap_or_default();
     let network = container.network_settings.unwrap_or_default();
     let mut status = status(container.state.unwrap_or_default(), created_at);
     if let (ContainerStatus::Running { health, .. }, Some(node)) = (&mut status, node)
@@ -130,7 +130,7 @@ fn health(health: Option<EngineHealth>) -> Health {
 }
 
 fn time(text: Option<&str>) -> Option<Timestamp> {
-    text.and_then(rfc3339::parse)
+    text.and_then(Timestamp::parse_rfc3339)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use async_trait::async_trait;
@@ -11,12 +11,13 @@ use bollard::{
     models::{ContainerSummary, ContainerSummaryStateEnum as State, Volume, VolumeCreateRequest},
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
     DockerRuntime,
     call_error::CallError,
-    labels, rfc3339,
+    labels,
 };
 
 /// The driver option that names what is mounted.
@@ -30,7 +31,7 @@ pub(super) struct Paused(Arc<Mutex<BTreeSet<String>>>);
 
 impl Paused {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -132,7 +133,7 @@ fn view(volume: Volume) -> VolumeView {
     VolumeView {
         name: volume.name,
         folder: volume.mountpoint.into(),
-        created_at: volume.created_at.as_deref().and_then(rfc3339::parse),
+        created_at: volume.created_at.as_deref().and_then(skein_common::Timestamp::parse_rfc3339),
         mounts: options.remove(DEVICE).or_else(|| foreign.map(|driver| format!("the driver {driver}"))),
         owner: labels::owner(&volume.labels),
         moved_from: labels::moved_from(&volume.labels),

@@ -4,12 +4,10 @@
 //! Invariant: a command exits with [`KILLED`] when it is terminated or its container stops. Output is written only as
 //! fast as it is read.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
     sync::watch,
@@ -41,7 +39,7 @@ struct Running {
 
 impl Execs {
     fn lock(&self) -> MutexGuard<'_, Started> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The number of commands that have not exited.

@@ -8,6 +8,7 @@ use skein_common::{
     InstanceId, NodeId, Resources, Revision, ServiceId, Timestamp,
     node::{NodeDescription, Platform},
     placement::Strategy,
+    random::SplitMix64,
     service::{ContainerSpec, PlacementPolicy, ResourceRequirements, ServiceSpec},
 };
 use skein_master_planner::scheduler::{Decision, Group, Item, Scheduler, Usage};
@@ -176,19 +177,19 @@ fn quantile(times: &mut [(u64, u64)], part: f64) -> f64 {
 
 /// Returns the shuffled instances, each as an arrival of its own.
 fn follow(protocol: Protocol, arrivals: &[Arrival], specs: &[ServiceSpec], gpu_millis: u64) -> Vec<Arrival> {
-    let mut dice = Dice(protocol.seed);
+    let mut random = SplitMix64::new(protocol.seed);
     let mut queue: Vec<usize> = Vec::new();
     for arrival in arrivals {
         queue.extend((0..arrival.count).map(|_| arrival.spec));
     }
     for last in (1..queue.len()).rev() {
-        queue.swap(last, dice.below(last + 1));
+        queue.swap(last, random.index(last + 1));
     }
     let (pool, wanted) = (queue.len(), gpu_millis * PROTOCOL_DEMAND_PERCENT / 100);
     let any_gpu = queue.iter().any(|spec| gpu_demand(&specs[*spec]) > 0);
     let mut demand: u64 = queue.iter().map(|spec| gpu_demand(&specs[*spec])).sum();
     while any_gpu && demand < wanted {
-        let again = queue[dice.below(pool)];
+        let again = queue[random.index(pool)];
         demand += gpu_demand(&specs[again]);
         queue.push(again);
     }
@@ -203,24 +204,6 @@ fn follow(protocol: Protocol, arrivals: &[Arrival], specs: &[ServiceSpec], gpu_m
         taken.push(arrival);
     }
     taken
-}
-
-/// SplitMix64, which gives the same numbers on every machine and in every version.
-struct Dice(u64);
-
-impl Dice {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        let bound = bound.max(1) as u128;
-        usize::try_from((u128::from(self.next()) * bound) >> 64).unwrap_or(0)
-    }
 }
 
 fn spec(instances: &TraceInstances) -> ServiceSpec {

@@ -6,10 +6,8 @@
 use std::time::{Duration, SystemTime};
 
 use clap_complete::ArgValueCompleter;
-use skein_compose::{
-    STACK_LABEL, Stack,
-    amount::{parse_bytes, parse_cpu_millis, parse_duration, parse_permille},
-};
+use skein_common::amount::{parse_bytes, parse_cpu_millis, parse_duration, parse_permille};
+use skein_compose::{STACK_LABEL, Stack};
 use skein_output::service::name;
 use skein_proto::{
     convert::duration_to_wire,

@@ -8,9 +8,10 @@
 
 use std::{
     io::{self, Write},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use skein_common::Revision;
 use skein_master_state::ClusterState;
 
@@ -24,13 +25,13 @@ pub struct ComparedState(Arc<Mutex<Option<ClusterState>>>);
 
 impl ComparedState {
     pub fn keep(&self, state: &ClusterState) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(state.clone());
+        *self.0.lock() = Some(state.clone());
     }
 
     /// Returns the state if it is the one at this revision, and forgets it.
     #[must_use]
     pub fn take(&self, revision: Revision) -> Option<ClusterState> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         kept.take_if(|state| state.revision() == revision)
     }
 }

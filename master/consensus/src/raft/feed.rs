@@ -6,11 +6,9 @@
 //!
 //! See `master/src/grpc` for filters and wire messages.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use skein_common::Revision;
 use skein_master_state::Change;
 use tokio::sync::watch;
@@ -90,7 +88,7 @@ impl FeedSource {
     }
 
     fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds batches, each with the size of its command.

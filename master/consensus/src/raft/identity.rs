@@ -8,12 +8,12 @@
 //! The formation is distinct from the cluster id in labels (`ClusterId`), which is part of the replicated state.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -158,7 +158,7 @@ impl Identity {
     pub fn admit(&self, formation: Formation) -> io::Result<bool> {
         if self.formation().is_none() {
             // A leader makes several calls at once, and they would all write the same file.
-            let _turn = self.0.saving.lock().unwrap_or_else(PoisonError::into_inner);
+            let _turn = self.0.saving.lock();
             if self.formation().is_none() {
                 let stored =
                     Stored { name: self.0.name.clone(), id: self.0.id, formation: Some(formation.0) };
@@ -196,12 +196,7 @@ fn read(file: &Path) -> Result<Option<Stored>, IdentityError> {
 
 fn write(folder: &Path, stored: &Stored) -> io::Result<()> {
     let bytes = codec::encode(Kind::Identity, stored).map_err(io::Error::other)?;
-    let aside = folder.join("identity.tmp");
-    let mut file = File::create(&aside)?;
-    file.write_all(&bytes)?;
-    file.sync_all()?;
-    fs::rename(&aside, folder.join(FILE))?;
-    super::log_store::sync_folder(folder)
+    skein_shell::durable_file::replace(folder, FILE, &bytes)
 }
 
 #[cfg(test)]

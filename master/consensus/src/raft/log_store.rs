@@ -11,7 +11,7 @@ use std::{
     ops::{Bound, RangeBounds},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, mpsc},
+    sync::{Arc, mpsc},
     thread,
 };
 
@@ -19,12 +19,13 @@ use openraft::{
     OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::{
     index::{CACHE_BYTES, Found, Index},
     segment::{RECORD_HEADER, Record},
-    writer::{Request, Writer, locked},
+    writer::{Request, Writer},
 };
 use super::{Entry, LogId, TypeConfig, Vote, codec::StoredEntry, fatal::FatalHandler};
 use crate::meter::Meter;
@@ -132,7 +133,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let index = locked(&self.index);
+        let index = self.index.lock();
         Ok(LogState { last_purged_log_id: index.purged, last_log_id: index.last() })
     }
 
@@ -147,12 +148,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        locked(&self.index).committed = committed;
+        self.index.lock().committed = committed;
         self.send(Request::Committed(committed))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(locked(&self.index).committed)
+        Ok(self.index.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -161,13 +162,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        locked(&self.index).append(&entries)?;
+        self.index.lock().append(&entries)?;
         self.send(Request::Append { entries, flushed })
     }
 
     async fn truncate_after(&mut self, keep: Option<LogId>) -> Result<(), io::Error> {
         {
-            let mut index = locked(&self.index);
+            let mut index = self.index.lock();
             if index.next() <= keep.map_or(0, |keep| keep.index + 1) {
                 return Ok(());
             }
@@ -177,7 +178,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        locked(&self.index).purge(upto);
+        self.index.lock().purge(upto);
         self.send(Request::Purge(upto))
     }
 }
@@ -192,25 +193,25 @@ impl LogReader {
     /// The term of the saved vote and one past the last index, read together.
     #[must_use]
     pub fn standing(&self) -> (u64, u64) {
-        let index = locked(&self.index);
+        let index = self.index.lock();
         (index.vote.map_or(0, |vote| vote.leader_id.term), index.next())
     }
 
     /// The size of the entries from this index on. Entries that are still being written are not included.
     #[must_use]
     pub fn bytes_from(&self, start: u64) -> u64 {
-        locked(&self.index).bytes_from(start)
+        self.index.lock().bytes_from(start)
     }
 
     /// The first index of the most recent entries whose total size is within this limit. At least one entry is
     /// included.
     #[must_use]
     pub fn newest_within(&self, bytes: u64) -> u64 {
-        locked(&self.index).newest_within(bytes)
+        self.index.lock().newest_within(bytes)
     }
 
     async fn read(&self, start: u64, end: u64, limits: Option<usize>) -> io::Result<Vec<Entry>> {
-        let found = locked(&self.index).find(start..end.max(start), usize::MAX)?;
+        let found = self.index.lock().find(start..end.max(start), usize::MAX)?;
         let found = match limits {
             Some(bytes) => within(found, bytes),
             None => found,
@@ -289,6 +290,6 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(locked(&self.index).vote)
+        Ok(self.index.lock().vote)
     }
 }

@@ -29,6 +29,7 @@ use openraft::{
 use prost::bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use skein_proto::v1;
+use skein_shell::clock;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
@@ -41,8 +42,6 @@ use super::{
     },
     snapshot::SnapshotFile,
 };
-
-use crate::clock;
 
 mod commit_notices;
 pub mod peers;

@@ -6,12 +6,7 @@
 //!
 //! See `skein-master-state` for what commands do.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use futures_util::{Stream, StreamExt as _};
@@ -19,6 +14,7 @@ use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{ApplyResponder, EntryResponder, RaftLogReader as _, RaftStateMachine},
 };
+use parking_lot::Mutex;
 use skein_common::{Revision, service::ServiceSpec};
 use skein_master_state::{ClusterState, Command, CommandKind, Level};
 use tokio::sync::watch;
@@ -219,7 +215,7 @@ const fn omitted_bytes(kind: &CommandKind) -> usize {
 
 /// Records a snapshot, unless a newer one was received while it was being written.
 fn keep(kept: &Kept, meta: &SnapshotMeta, file: &SnapshotFile) {
-    let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut kept = kept.lock();
     if kept.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
         *kept = Some((meta.clone(), file.path.clone()));
     }
@@ -287,7 +283,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let kept = self.kept.lock().clone();
         Ok(kept.map(|(meta, path)| Snapshot { meta, snapshot: SnapshotFile { path, state: None } }))
     }
 }

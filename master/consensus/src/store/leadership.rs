@@ -6,12 +6,10 @@
 //!
 //! See `master/src/leadership.rs` for the tasks that a leader runs.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -53,11 +51,11 @@ pub struct LastHeard(Arc<Mutex<Option<Instant>>>);
 
 impl LastHeard {
     pub fn now(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 
     fn within(&self, time: Duration) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|heard| heard.elapsed() < time)
+        self.0.lock().is_some_and(|heard| heard.elapsed() < time)
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::bytes::Bytes;
-use skein_common::Revision;
+use skein_common::{Revision, backoff::Backoff};
 use skein_master_state::{Command, CommandKind, Outcome, Rejection, command::Precondition};
 use skein_proto::v1::{self, propose_response::Result as Answer};
 use tokio::{sync::watch, time::Instant};
@@ -265,7 +265,7 @@ impl Inner {
         let mut leadership = self.leadership.clone();
         leadership.mark_unchanged();
         let moment = (Instant::now() + *delay).min(until);
-        *delay = (*delay * 2).min(TRY_AGAIN_MAX);
+        *delay = Backoff { initial: TRY_AGAIN, max: TRY_AGAIN_MAX }.next(*delay);
         let _ = tokio::time::timeout_at(moment, leadership.changed()).await;
     }
 }

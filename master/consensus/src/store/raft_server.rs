@@ -8,11 +8,12 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream};
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
+use parking_lot::Mutex;
 use prost::bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use skein_common::Revision;
@@ -20,6 +21,7 @@ use skein_proto::v1::{
     self,
     raft_service_server::{RaftService, RaftServiceServer},
 };
+use skein_shell::clock;
 use tokio::sync::Semaphore;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -35,10 +37,7 @@ use crate::raft::{
     identity::Formation,
     network::peers::{CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, MAX_MESSAGE_BYTES, MEMBER_KEY, TARGET_KEY},
 };
-use crate::{
-    clock,
-    store::{Attempt, Change, Committed, MembershipError, Store},
-};
+use crate::store::{Attempt, Change, Committed, MembershipError, Store};
 
 mod receive;
 
@@ -194,10 +193,7 @@ impl RaftService for RaftServer {
             }
             Err(fatal) => Err(server.fatal(&fatal)),
         });
-        let end =
-            stream::once(
-                async move { refused.lock().unwrap_or_else(PoisonError::into_inner).take().map(Err) },
-            );
+        let end = stream::once(async move { refused.lock().take().map(Err) });
         Ok(with_clock(Box::pin(answers.chain(end.filter_map(std::future::ready))) as Appends))
     }
 
@@ -326,7 +322,7 @@ impl Requests {
                 if !status.metadata().contains_key(EMPTY_KEY) {
                     tracing::warn!(reason = status.message(), "rejected entries from a peer");
                 }
-                *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
+                *self.refused.lock() = Some(status);
                 None
             }
         }

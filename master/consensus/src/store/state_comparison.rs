@@ -5,15 +5,11 @@
 //!
 //! See `master/src/controllers/state_comparison.rs` for how often states are compared and which ones are replaced.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    sync::{MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, time::Duration};
 
 use futures_util::{future::BoxFuture, future::join_all};
 use openraft::{async_runtime::watch::WatchReceiver as _, errors::Unreachable};
+use parking_lot::MutexGuard;
 use skein_common::Revision;
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use skein_proto::v1;
@@ -141,7 +137,7 @@ impl Store {
 impl Inner {
     /// The names of the masters whose states differed at the last comparison.
     pub(super) fn differing_states(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.differing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.differing.lock()
     }
 
     async fn digest_of(&self, member: u64, node: &MemberNode, revision: Revision) -> Option<u32> {

@@ -9,7 +9,7 @@ use skein_common::{
 };
 use skein_master_state::state::Service;
 
-use super::{ClusterFacts, Samples, cores, service::Counts};
+use super::{ClusterFacts, Counts, Samples, cores};
 use crate::series::INSTANCE_LABEL;
 
 /// The namespace of services without a stack.

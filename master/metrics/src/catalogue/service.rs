@@ -12,18 +12,7 @@ use skein_common::{
 };
 use skein_master_state::{ClusterState, state::Service};
 
-use super::{ClusterFacts, QUANTILES, Samples, cores, float, seconds_since, service_labels};
-
-/// Numbers of instances of one service.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Counts {
-    pub desired: u64,
-    pub running: u64,
-    pub ready: u64,
-    pub updated: u64,
-    pub pending: u64,
-    pub completed: u64,
-}
+use super::{ClusterFacts, Counts, QUANTILES, Samples, cores, float, seconds_since, service_labels};
 
 pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
     for service in facts.state.services().filter(|service| !service.deleting) {

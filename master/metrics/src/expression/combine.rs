@@ -6,7 +6,7 @@ use skein_common::metric::Labels;
 
 use super::{
     Binary, BinaryOp, Matching, Side,
-    eval::{Element, EvalError, Evaluated, Value, group},
+    value::{Element, EvalError, Evaluated, Value, group},
 };
 
 pub(super) fn combine(binary: &Binary, left: Value, right: Value) -> Evaluated<Value> {

@@ -13,6 +13,7 @@ use skein_common::{
 use super::{
     AggregateOp, Expression, Function, Grouping, Node, combine,
     over_time::{self, Window},
+    value::{Element, EvalError, Evaluated, Value, group},
 };
 use crate::series::{Point, STALE_AFTER, Series, SeriesStore};
 
@@ -37,34 +38,6 @@ impl Source for SeriesStore {
         found
     }
 }
-
-/// A value with its labels.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Element {
-    pub labels: Labels,
-    pub value: f64,
-}
-
-/// The result of an expression.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Value {
-    Scalar(f64),
-    Vector(Vec<Element>),
-}
-
-/// Why a valid expression cannot be evaluated.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum EvalError {
-    #[error(
-        "multiple series on the {side} side have the labels {labels}: use on(...), ignoring(...) or \
-         group_left"
-    )]
-    Ambiguous { side: &'static str, labels: String },
-    #[error("multiple results have the same labels {labels}")]
-    Twice { labels: String },
-}
-
-pub(super) type Evaluated<T> = Result<T, EvalError>;
 
 impl Expression {
     /// Evaluates the expression at `now`.
@@ -175,15 +148,6 @@ const fn scalar(value: &Value) -> f64 {
         Value::Scalar(number) => *number,
         Value::Vector(_) => f64::NAN,
     }
-}
-
-/// The labels that identify the group.
-pub(super) fn group(labels: &Labels, grouping: &Grouping) -> Labels {
-    let kept = |name: &str| match grouping {
-        Grouping::By(names) => names.iter().any(|by| by == name),
-        Grouping::Without(names) => !names.iter().any(|without| without == name),
-    };
-    labels.iter().filter(|(name, _)| kept(name)).collect()
 }
 
 fn aggregate(op: AggregateOp, grouping: &Grouping, elements: Vec<Element>) -> Vec<Element> {

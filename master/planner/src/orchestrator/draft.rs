@@ -19,7 +19,7 @@ use skein_master_state::{
 };
 
 pub use self::queue::explain;
-use super::{Planned, dependencies, history};
+use super::{Planned, dependencies, retries};
 
 /// Maximum number of parts of one kind in a plan. About 4,000 creations take less than one megabyte in the log.
 pub const MAX_PARTS: usize = 4_096;
@@ -127,7 +127,7 @@ impl<'a> Draft<'a> {
         &mut self,
         service: &Service,
         (slot, generation): (Slot, Generation),
-        retry: history::Retry,
+        retry: retries::Retry,
         beside: Option<InstanceId>,
     ) {
         if self.is_full(self.plan.create.len()) {

@@ -1,59 +1,15 @@
-//! Decides which terminated instances are retained, how long a failing slot backs off, and when a deleted service is
-//! finally removed.
+//! Decides which terminated instances are retained, and when a deleted service is finally removed.
 //!
 //! Invariant: at most [`KEPT`] terminated records are retained per slot. No record is removed while an agent may still
 //! hold the instance.
 
-use std::time::Duration;
-
-use skein_common::{
-    NodeId, Timestamp,
-    instance::{Desired, Instance, Phase},
-    node::Liveness,
-    service::JobPhase,
-};
+use skein_common::{instance::Desired, node::Liveness, service::JobPhase};
 use skein_master_state::state::Service;
 
 use super::{draft::Draft, slots::Slots};
-use crate::scheduler::BACKOFF_TRUST;
 
 /// Number of terminated instances retained, with their container logs, for a slot that is in use.
 pub const KEPT: usize = 2;
-/// Wait after the first failure in a slot; doubles with each further failure in a row.
-pub const BACKOFF_START: Duration = Duration::from_secs(10);
-pub const BACKOFF_MAX: Duration = Duration::from_secs(300);
-
-/// When, why and where a slot gets its next instance.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Retry {
-    pub(super) not_before: Timestamp,
-    pub(super) failures: u32,
-    pub(super) explanation: String,
-    /// See `Instance::moves_to`.
-    pub(super) moves_to: Option<NodeId>,
-}
-
-/// The backoff after `failed`. The first rejection causes none, because the next instance goes to another node or gets
-/// another port.
-pub(super) fn retry(failed: &Instance, now: Timestamp) -> Retry {
-    let lived = now.since(failed.created_at);
-    let failures = if lived >= BACKOFF_TRUST { 1 } else { failed.failures.saturating_add(1) };
-    let rejected = failed.observed.progress.phase == Phase::Rejected;
-    if failures == 1 && rejected {
-        return Retry { failures, ..Retry::default() };
-    }
-    let doublings = failures.saturating_sub(1).min(16);
-    let wait = BACKOFF_START.saturating_mul(1 << doublings).min(BACKOFF_MAX);
-    let not_before = now + wait;
-    let times = if failures == 1 { "once".to_owned() } else { format!("{failures} times in a row") };
-    let last = match (failed.observed.message.as_str(), failed.observed.exit_code) {
-        ("", None) => "unknown reason".to_owned(),
-        ("", Some(code)) => format!("exit code {code}"),
-        (message, _) => message.to_owned(),
-    };
-    let explanation = format!("waits until {not_before}: failed {times}, last: {last}");
-    Retry { not_before, failures, explanation, moves_to: None }
-}
 
 /// Stops all instances of a deleted service. The service is removed once no reachable node holds any part of it.
 pub(super) fn delete(draft: &mut Draft<'_>, service: &Service) {

@@ -23,7 +23,7 @@ use skein_master_state::command::{JobStep, JobVerdict};
 
 use super::{
     draft::Draft,
-    history::{self, Retry},
+    retries::{self, Retry},
     rollout,
     slots::{Hold, Slots, misplaced, suits},
 };
@@ -95,7 +95,7 @@ fn retry_failed<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
     let held: Vec<_> = slots.held().collect();
     for (slot, hold) in held {
         let Hold::Failed(instance) = hold else { continue };
-        let retry = history::retry(&instance, draft.now);
+        let retry = retries::retry(&instance, draft.now);
         // Every failure of the run counts, including restarts in place, however long the instance ran.
         let failures = slots.failures_before(slot).saturating_add(1);
         draft.set_desired(&instance, Desired::Stop, "");

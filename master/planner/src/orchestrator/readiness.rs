@@ -15,7 +15,7 @@ use skein_common::{
 
 use skein_master_state::state::{ClusterState, Service};
 
-use super::{dependencies, slots::suits, stranded::is_given_up};
+use super::{dependencies, retries::is_given_up, slots::suits};
 
 /// What a deployment should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

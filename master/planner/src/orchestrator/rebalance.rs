@@ -26,7 +26,7 @@ use skein_master_state::{
     state::{ClusterState, Service},
 };
 
-use super::{Scope, draft::Draft, history};
+use super::{Scope, draft::Draft, retries};
 use crate::scheduler::{BACKOFF_TRUST, Candidate, Pace, RebalanceMove, Scheduler, ServiceInstances};
 
 /// How long a run waits for services that are not settled, and for nodes that do not respond.
@@ -103,7 +103,7 @@ fn begin(draft: &mut Draft<'_>, shift: &RebalanceMove) {
     let Some(instance) = state.instance(shift.instance) else { return };
     let Some(service) = state.service(instance.service) else { return };
     let explanation = format!("moves to node {}: {}", state.node_name(shift.to), shift.reason);
-    let retry = history::Retry { explanation, moves_to: Some(shift.to), ..history::Retry::default() };
+    let retry = retries::Retry { explanation, moves_to: Some(shift.to), ..retries::Retry::default() };
     let slot = (instance.slot, service.generation_after(Some(instance)));
     if starts_first(&service.spec) {
         draft.create(service, slot, retry, Some(instance.id));

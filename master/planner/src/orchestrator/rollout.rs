@@ -26,39 +26,11 @@ use skein_master_state::state::Service;
 
 use super::{
     draft::Draft,
-    rollout_outcome,
+    retries, rollout_outcome,
+    rollout_survey::{Candidate, Survey},
     slots::{Hold, Record, Slots, misplaced},
     stranded,
 };
-
-struct Candidate {
-    slot: Slot,
-    reason: String,
-    ready: bool,
-    /// Must leave its node.
-    misplaced: bool,
-}
-
-/// The state of the slots, as the plan leaves them.
-#[derive(Default)]
-pub(super) struct Survey {
-    candidates: Vec<Candidate>,
-    /// Slots that are being changed, or that are not Ready yet.
-    pub(super) unsettled: usize,
-    /// Slots without a Ready instance.
-    unavailable: usize,
-    /// Slots whose instance runs the current spec, Ready or not.
-    pub(super) updated: usize,
-    pub(super) total: usize,
-    /// Slots without an instance that no plan can give one now. They count in `unavailable` only.
-    pub(super) stranded: usize,
-    /// Slots that cannot be changed now. They count in none of the other fields.
-    pub(super) away: usize,
-    /// Number of slots in `away` that are Ready nevertheless.
-    serving_away: u32,
-    /// Slots whose successor has been started beside the holder.
-    moving: usize,
-}
 
 /// What has to be done about a slot.
 enum SlotState {
@@ -283,7 +255,7 @@ fn judge(draft: &mut Draft<'_>, slots: &Slots<'_>, slot: Slot, hold: Hold<'_>) -
     let updated = || format!("the service was updated to generation {}", service.generation);
     match hold {
         Hold::Free => SlotState::Fine,
-        Hold::Failed(instance) if stranded::is_given_up(draft.state, &instance) => SlotState::GivenUp,
+        Hold::Failed(instance) if retries::is_given_up(draft.state, &instance) => SlotState::GivenUp,
         Hold::Created | Hold::Failed(_) => SlotState::Unsettled,
         Hold::Completed(instance) if draft.state.is_current(&instance) => SlotState::Fine,
         Hold::Completed(_) => {

@@ -16,7 +16,7 @@ use skein_common::{
 };
 use skein_master_state::command::{RolloutStep, RolloutVerdict};
 
-use super::{draft::Draft, rollout::Survey, slots::Slots};
+use super::{draft::Draft, rollout_survey::Survey, slots::Slots};
 
 /// The rollback policy of services that set none: like their updates, but a failed rollback is not rolled back again.
 pub(super) fn rollback_policy(update: UpdatePolicy) -> UpdatePolicy {

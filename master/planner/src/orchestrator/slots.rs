@@ -22,8 +22,7 @@ use skein_master_state::state::Service;
 
 use super::{
     draft::Draft,
-    history::{self, Retry},
-    stranded,
+    retries::{self, Retry},
 };
 
 pub(super) struct Slots<'a> {
@@ -191,10 +190,10 @@ impl<'a> Slots<'a> {
         for (slot, hold) in held {
             let Hold::Failed(instance) = hold else { continue };
             let same = instance.generation == self.generation(slot);
-            if same && stranded::is_given_up(draft.state, &instance) {
+            if same && retries::is_given_up(draft.state, &instance) {
                 continue;
             }
-            let retry = if same { history::retry(&instance, draft.now) } else { Retry::default() };
+            let retry = if same { retries::retry(&instance, draft.now) } else { Retry::default() };
             draft.set_desired(&instance, Desired::Stop, "");
             self.create(draft, slot, retry);
         }
@@ -217,7 +216,7 @@ impl<'a> Slots<'a> {
         let failed = records.iter().filter(|i| i.generation == generation && i.has_failed());
         let last = failed.max_by_key(|instance| (instance.created_revision, instance.id));
         let mut retry =
-            last.map(|last| history::retry(last, last.observed.at.max(last.created_at))).unwrap_or_default();
+            last.map(|last| retries::retry(last, last.observed.at.max(last.created_at))).unwrap_or_default();
         if retry.explanation.is_empty() {
             reason.clone_into(&mut retry.explanation);
         }

@@ -12,12 +12,10 @@ use std::time::Duration;
 
 use skein_common::{
     Revision,
-    instance::{Desired, Instance, Phase},
+    instance::{Desired, Instance},
     node::{Availability, Liveness, Node},
     rollout::Rollout,
-    service::RestartCondition,
 };
-use skein_master_state::state::ClusterState;
 
 use super::{
     draft::Draft,
@@ -79,19 +77,6 @@ fn end(instance: &Instance) -> Option<Revision> {
 fn keeps(instance: &Record<'_>) -> bool {
     let takes = |node: &Node| node.liveness == Liveness::Ready && node.availability == Availability::Active;
     !instance.lost && instance.node.is_some_and(takes)
-}
-
-/// Whether the agent has used up the restarts that the service allows. The service then stays as it is until it is
-/// updated, as in Swarm.
-pub(super) fn is_given_up(state: &ClusterState, instance: &Instance) -> bool {
-    let Some(restart) = state.spec_of(instance).map(|spec| spec.restart) else { return false };
-    let restarts = instance.observed.failed_attempts();
-    // Without a container, the agent no longer knows the instance or could not create it. Another node may succeed.
-    let was_seen = !instance.observed.container_id.is_empty();
-    instance.observed.progress.phase == Phase::Failed
-        && was_seen
-        && restart.condition != RestartCondition::None
-        && restart.max_attempts.is_some_and(|limit| restarts >= limit)
 }
 
 #[cfg(test)]

@@ -210,7 +210,7 @@ fn a_failing_slot_waits_longer_each_time_and_avoids_the_node() {
     cluster.pass(BACKOFF_TRUST);
     let trusted = in_slot(&cluster, service, 1);
     cluster.report_exit(trusted.id, Phase::Failed, Some(1), "");
-    assert_eq!(cluster.plan().wake_at, Some(cluster.now + history::BACKOFF_START));
+    assert_eq!(cluster.plan().wake_at, Some(cluster.now + retries::BACKOFF_START));
 }
 
 #[test]

@@ -34,10 +34,7 @@ impl ClusterState {
 /// Spreads neighbouring ids over the whole range (the finaliser of splitmix64).
 #[allow(clippy::cast_possible_truncation)] // Half of it is enough.
 const fn mix(id: u64) -> u32 {
-    let mut bits = id;
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (bits ^ (bits >> 31)) as u32
+    skein_common::random::mix(id) as u32
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
 use skein_common::service::Algorithm;
 
-use super::{super::Lease, Dice, Ending, EndpointRequest, EndpointSet, RULE, set};
+use super::{super::Lease, Ending, EndpointRequest, EndpointSet, RULE, SplitMix64, set};
 
 const REQUESTS: usize = 40_000;
 /// What a client waits for an answer.
@@ -23,8 +23,8 @@ enum Kind {
 
 /// Of a Poisson process with this mean.
 #[expect(clippy::cast_possible_truncation, reason = "microseconds, far below 2^52")]
-fn pause(dice: &mut Dice, mean_us: f64) -> u64 {
-    let uniform = (dice.throw() >> 11) as f64 / (1u64 << 53) as f64;
+fn pause(random: &mut SplitMix64, mean_us: f64) -> u64 {
+    let uniform = (random.next_u64() >> 11) as f64 / (1u64 << 53) as f64;
     (-(1.0 - uniform).ln() * mean_us) as u64
 }
 
@@ -50,17 +50,17 @@ impl Run {
             answers_us: Vec::new(),
             failures_after_window: 0,
         };
-        let (mut dice, mut now) = (Dice::seeded(42), 0);
+        let (mut random, mut now) = (SplitMix64::new(42), 0);
         for _ in 0..REQUESTS {
-            now += pause(&mut dice, every_us);
+            now += pause(&mut random, every_us);
             run.end_until(now);
-            run.begin(algorithm, now, &mut dice);
+            run.begin(algorithm, now, &mut random);
         }
         run.answers_us.sort_unstable();
         run
     }
 
-    fn begin(&mut self, algorithm: &Algorithm, now: u64, dice: &mut Dice) {
+    fn begin(&mut self, algorithm: &Algorithm, now: u64, random: &mut SplitMix64) {
         let request = EndpointRequest {
             now: Duration::from_micros(now),
             key: None,
@@ -68,7 +68,7 @@ impl Run {
             tried: &[],
             limit: 10_000,
         };
-        let lease = self.set.choose(algorithm, &request, dice).unwrap();
+        let lease = self.set.choose(algorithm, &request, random).unwrap();
         let index = usize::try_from(lease.endpoint.instance.get()).unwrap() - 1;
         let (end, outcome) = match self.kinds[index] {
             Kind::Hangs => (now + TIMEOUT_US, Ending::Unreachable),

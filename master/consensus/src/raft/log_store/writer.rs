@@ -10,7 +10,7 @@ use std::{
     os::unix::fs::FileExt as _,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
@@ -19,6 +19,7 @@ use std::{
 };
 
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
@@ -107,10 +108,6 @@ impl Preparation {
         self.thread.thread().unpark();
         self.thread.join().unwrap_or_else(|_| Err(io::Error::other("preparing a segment panicked")))
     }
-}
-
-pub(super) fn locked(index: &Mutex<Index>) -> MutexGuard<'_, Index> {
-    index.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Writer {
@@ -288,7 +285,7 @@ impl Writer {
         self.current.group = self.current.group.wrapping_add(1).max(1);
         self.group.restart(self.current.group);
         {
-            let mut index = locked(&self.index);
+            let mut index = self.index.lock();
             for (number, place) in self.places.drain(..) {
                 index.written(number, place);
             }
@@ -331,7 +328,8 @@ impl Writer {
             Checkpoint { segment: number, capacity, previous_end: self.current.end, ..self.state.clone() };
         let (file, path) = prepared.activate(&self.folder, &header)?;
         let file = Arc::new(file);
-        locked(&self.index)
+        self.index
+            .lock()
             .segments
             .insert(narrow(number)?, Segment { file: file.clone(), path, highest: None });
         self.current = Current { number, file, capacity, end: SECTOR, group: 1 };
@@ -349,7 +347,7 @@ impl Writer {
     }
 
     fn delete_obsolete(&self) -> io::Result<()> {
-        let obsolete = locked(&self.index).take_obsolete(narrow(self.current.number)?);
+        let obsolete = self.index.lock().take_obsolete(narrow(self.current.number)?);
         if obsolete.is_empty() {
             return Ok(());
         }

@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     error::Error,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
 use skein_common::Timestamp;
 use skein_proto::v1::{self, raft_service_client::RaftServiceClient};
 use skein_security::{Trust, connect::TrustVersion};
@@ -176,7 +177,7 @@ impl Peers {
     pub fn read_clock(&self, member: u64, metadata: &MetadataMap) {
         let time = metadata.get(CLOCK_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         if let Some(time) = time.map(Timestamp::from_unix_ms) {
-            let mut clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut clocks = self.clocks.lock();
             clocks.insert(member, (time, Instant::now()));
         }
     }
@@ -185,7 +186,7 @@ impl Peers {
     /// follower knows the leader's.
     #[must_use]
     pub fn clocks(&self) -> Vec<Timestamp> {
-        let clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let clocks = self.clocks.lock();
         let now = Instant::now();
         let aged = clocks.values().map(|(time, at)| (*time, now.duration_since(*at)));
         aged.filter(|(_, age)| *age < CLOCK_AGE).map(|(time, age)| time + age).collect()
@@ -204,7 +205,7 @@ impl Peers {
 
     /// Returns the member with its existing connections, unless its address has changed.
     pub fn get(&self, id: u64, node: &MemberNode) -> Result<Peer, InvalidAddress> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(peer) = known.get(&id)
             && peer.node.cluster_address == node.cluster_address
         {
@@ -219,7 +220,7 @@ impl Peers {
     /// The round-trip time of heartbeats to this member.
     #[must_use]
     pub fn round_trip(&self, id: u64) -> Option<Duration> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&id)?.round_trip.average()
+        self.known.lock().get(&id)?.round_trip.average()
     }
 
     /// Queries the log position of the master with this number at exactly this address; `None` if it is unreachable.
@@ -273,7 +274,7 @@ impl Peer {
     #[must_use]
     pub fn client(&self, lane: Lane) -> Client {
         let headers = Headers::new(&self.identity, self.id);
-        let (route, _) = *self.route.lock().unwrap_or_else(PoisonError::into_inner);
+        let (route, _) = *self.route.lock();
         RaftServiceClient::with_interceptor(self.channel(route, lane), headers)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
@@ -291,7 +292,7 @@ impl Peer {
 
     /// Switches to the next address of this peer, if it has several.
     fn turn(&self) {
-        let mut route = self.route.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut route = self.route.lock();
         let (current, since) = *route;
         if self.endpoints.len() > 1 && since.is_none_or(|since| since.elapsed() >= TURN_EVERY) {
             *route = ((current + 1) % self.endpoints.len(), Some(Instant::now()));

@@ -1,10 +1,8 @@
 //! Measures the round-trip time to another master.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// After this time without an answer, the round trip is unknown.
@@ -17,11 +15,11 @@ pub struct RoundTrip(Arc<Mutex<Option<(Duration, Instant)>>>);
 impl RoundTrip {
     pub fn record(&self, took: Duration) {
         let average = self.average().map_or(took, |average| (average * 7 + took) / 8);
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((average, Instant::now()));
+        *self.0.lock() = Some((average, Instant::now()));
     }
 
     pub fn average(&self) -> Option<Duration> {
-        let (average, at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (average, at) = (*self.0.lock())?;
         (at.elapsed() < MAX_AGE).then_some(average)
     }
 }

@@ -5,25 +5,13 @@
 //! has instances, and no name is used twice. Once the faults stop, every instance has a node and idle nodes are
 //! removed.
 
+use skein_common::random::SplitMix64;
+
 use super::*;
-
-/// A small random generator: equal seeds give equal histories.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, sides: u64) -> u64 {
-        self.0 = self.0.wrapping_add(1);
-        mix(self.0) % sides
-    }
-
-    fn one_in(&mut self, sides: u64) -> bool {
-        self.below(sides) == 0
-    }
-}
 
 struct Chaos {
     world: World,
-    dice: Dice,
+    random: SplitMix64,
     pool: PoolId,
     /// All names under which machines were ever created.
     made: Vec<String>,
@@ -43,14 +31,14 @@ impl Chaos {
             headroom_percent: Some(0),
         };
         let pool = world.add(spec);
-        Self { world, dice: Dice(seed << 32), pool, made: Vec::new(), faults: true }
+        Self { world, random: SplitMix64::new(seed << 32), pool, made: Vec::new(), faults: true }
     }
 
     /// One pass of a leader that may fail after any step.
     fn look(&mut self) {
         self.world.list();
         for _ in 0..6 {
-            let (world, salt) = (&mut self.world, self.dice.below(u64::MAX));
+            let (world, salt) = (&mut self.world, self.random.below(u64::MAX));
             let mut counter = salt;
             let mut bits = || {
                 counter = counter.wrapping_add(1);
@@ -81,7 +69,7 @@ impl Chaos {
     }
 
     fn dies(&mut self) -> bool {
-        let dies = self.faults && self.dice.one_in(12);
+        let dies = self.faults && self.random.below(12) == 0;
         if dies {
             self.world.keeper = PoolController::new(self.world.cluster.now, GRACE);
             self.world.listings.clear();
@@ -93,11 +81,11 @@ impl Chaos {
     fn call(&mut self, call: &Call) {
         let mut failures = Failures::new();
         for record in &call.nodes {
-            let fails = self.faults && self.dice.one_in(5);
+            let fails = self.faults && self.random.below(5) == 0;
             if fails {
                 failures.insert(record.name.clone(), "no luck".to_owned());
             }
-            if fails && self.dice.one_in(2) {
+            if fails && self.random.below(2) == 0 {
                 continue;
             }
             match call.verb {
@@ -150,7 +138,7 @@ impl Chaos {
 
     /// Machines start their agents sooner or later.
     fn boot(&mut self) {
-        if !self.faults || self.dice.one_in(3) {
+        if !self.faults || self.random.below(3) == 0 {
             self.world.boot();
         }
     }
@@ -161,15 +149,15 @@ fn run(seed: u64) {
     let web = chaos.world.cluster.create(big("web", 1));
     let small = chaos.world.cluster.create(reserving(replicated("small", 3), 500, GIB));
     for _ in 0..150 {
-        let time = seconds(1 + chaos.dice.below(4));
+        let time = seconds(1 + chaos.random.below(4));
         chaos.world.cluster.pass(time);
-        if chaos.dice.one_in(8) {
-            let replicas = u32::try_from(chaos.dice.below(8)).unwrap();
-            chaos.world.cluster.scale(if chaos.dice.one_in(3) { small } else { web }, replicas);
+        if chaos.random.below(8) == 0 {
+            let replicas = u32::try_from(chaos.random.below(8)).unwrap();
+            chaos.world.cluster.scale(if chaos.random.below(3) == 0 { small } else { web }, replicas);
         }
         chaos.boot();
         chaos.world.cluster.plan_out();
-        if !chaos.dice.one_in(4) {
+        if !chaos.random.below(4) == 0 {
             chaos.world.cluster.obey();
         }
         chaos.look();

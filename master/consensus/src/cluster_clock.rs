@@ -1,24 +1,13 @@
-//! The masters' source of time and randomness. All other code takes both as arguments.
+//! The cluster's time, which tolerates a wrong wall clock on a minority of the masters.
 //!
-//! Invariant: [`now`] is the wall clock, for human-readable timestamps. Timeouts use `Instant`, which is monotonic.
+//! See `skein_shell::clock` for the clock of this machine.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_common::Timestamp;
+use skein_shell::clock::{SET, now};
 use tokio::time::Instant;
-
-/// A wall clock that differs from the expected time by more than this was set, and did not just drift.
-const SET: Duration = Duration::from_secs(5);
-
-/// The wall clock.
-#[must_use]
-pub fn now() -> Timestamp {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    Timestamp::from_unix_ms(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
-}
 
 /// The cluster follows a clock that was set forward only after this time, so a clock that jumps and returns has no
 /// effect.
@@ -111,7 +100,7 @@ impl ClusterClock {
     }
 
     fn at(&self, applied: Timestamp, own: Timestamp, others: &[Timestamp], instant: Instant) -> Timestamp {
-        let mut reading = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reading = self.0.lock();
         let wall = reading.believe(applied, own, others, instant);
         let slow = reading.ahead.map(|(time, since)| time + instant.duration_since(since) * 9 / 10);
         if wall >= slow.map_or(applied, |slow| slow.max(applied)) {
@@ -126,38 +115,6 @@ impl ClusterClock {
             }
         }
     }
-}
-
-/// A moment of the wall clock, together with a monotonic clock that measures the time since.
-#[derive(Debug, Clone, Copy)]
-pub struct Beginning {
-    pub at: Timestamp,
-    since: Instant,
-}
-
-impl Beginning {
-    #[must_use]
-    pub fn now() -> Self {
-        Self { at: now(), since: Instant::now() }
-    }
-
-    #[must_use]
-    pub fn elapsed(&self) -> Duration {
-        self.since.elapsed()
-    }
-
-    /// Returns by how much the wall clock was set since then, forward or back; `None` if it was not set.
-    #[must_use]
-    pub fn clock_set(&self) -> Option<Duration> {
-        let (wall, expected) = (now(), self.at + self.elapsed());
-        Some(wall.since(expected).max(expected.since(wall))).filter(|distance| *distance > SET)
-    }
-}
-
-/// 64 random bits, for an id.
-#[must_use]
-pub fn random() -> u64 {
-    rand::random()
 }
 
 #[cfg(test)]
@@ -257,17 +214,6 @@ mod tests {
                 start + after(expected),
                 "at {second} s"
             );
-        }
-    }
-
-    #[test]
-    fn a_clock_that_is_set_is_noticed_both_ways() {
-        let hour = Duration::from_hours(1);
-        let beginning = Beginning::now();
-        assert_eq!(beginning.clock_set(), None);
-        for at in [beginning.at + hour, beginning.at - hour] {
-            let by = Beginning { at, ..beginning }.clock_set().expect("it was set");
-            assert!(by.abs_diff(hour) < SET, "{by:?}");
         }
     }
 }

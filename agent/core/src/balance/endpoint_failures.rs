@@ -1,0 +1,150 @@
+//! The failure history of one endpoint. See `ejection` for the policy that uses it.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use skein_common::{
+    load::{Out, OutCause},
+    service::Ejection,
+};
+
+use super::counters::Ending;
+
+/// How long an endpoint gets no requests after it broke a connection or accepted none. nginx waits ten seconds after the
+/// first failure (`max_fails=1`). A process that was killed is thus hardly tried before the leader removes it.
+const REST: Duration = Duration::from_secs(1);
+/// An endpoint's earlier ejections are forgotten after it has been in use for this many times the length of the last one.
+const FORGIVEN_AFTER: u64 = 10;
+
+/// The failures of one endpoint.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    /// The cause of the last failure, as [`cause_code`].
+    last_cause: AtomicU8,
+    in_row: AtomicU32,
+    /// Health checks in a row whose result differs from `fails_checks`.
+    checks_in_row: AtomicU32,
+    fails_checks: AtomicBool,
+    ejections: AtomicU32,
+    /// In milliseconds since the balancer started; zero = it was never ejected.
+    ejected_until_ms: AtomicU64,
+    /// End of the rest; zero = it has answered since, or never rested.
+    rests_until_ms: AtomicU64,
+}
+
+/// What should follow from the end of a request, if enough other endpoints are in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reaction {
+    None,
+    Rest,
+    Eject,
+}
+
+impl Failures {
+    /// Why the endpoint is out of rotation, and for how long.
+    pub(super) fn out(&self, now: Duration) -> Option<Out> {
+        if self.fails_checks.load(Relaxed) {
+            return Some(Out { cause: OutCause::Check, remaining: Duration::ZERO });
+        }
+        let until = self.ejected_until_ms.load(Relaxed).max(self.rests_until_ms.load(Relaxed));
+        let remaining = until.saturating_sub(millis(now));
+        let cause = cause_of(self.last_cause.load(Relaxed));
+        (remaining > 0).then(|| Out { cause, remaining: Duration::from_millis(remaining) })
+    }
+
+    pub(super) fn is_out(&self, now: Duration) -> bool {
+        self.fails_checks.load(Relaxed)
+            || self.is_ejected(now)
+            || self.rests_until_ms.load(Relaxed) > millis(now)
+    }
+
+    pub(super) fn is_ejected(&self, now: Duration) -> bool {
+        self.ejected_until_ms.load(Relaxed) > millis(now)
+    }
+
+    pub(super) fn succeeded(&self) {
+        // Read first: if every request wrote this word, all threads would wait for its cache line.
+        if self.in_row.load(Relaxed) > 0 {
+            self.in_row.store(0, Relaxed);
+            self.rests_until_ms.store(0, Relaxed);
+        }
+    }
+
+    pub(super) fn failed(&self, ending: Ending, now: Duration, rule: Ejection) -> Reaction {
+        self.last_cause.store(cause_code(ending), Relaxed);
+        let row = self.in_row.fetch_add(1, Relaxed).saturating_add(1);
+        let rested = self.rests_until_ms.load(Relaxed);
+        let is_again = rested > 0 && rested <= millis(now);
+        match ending {
+            _ if rule.failures == 0 => Reaction::None,
+            _ if row >= rule.failures => Reaction::Eject,
+            Ending::Unreachable | Ending::Broken if is_again => Reaction::Eject,
+            Ending::Unreachable | Ending::Broken => Reaction::Rest,
+            _ => Reaction::None,
+        }
+    }
+
+    pub(super) fn rest(&self, now: Duration) {
+        self.rests_until_ms.store(millis(now + REST), Relaxed);
+    }
+
+    /// The n-th ejection lasts n times the policy's time.
+    pub(super) fn eject(&self, now: Duration, rule: Ejection) {
+        let (now_ms, back_ms) = (millis(now), self.ejected_until_ms.load(Relaxed));
+        let before = self.ejections.load(Relaxed);
+        let good_for = u64::from(before).saturating_mul(millis(rule.time)).saturating_mul(FORGIVEN_AFTER);
+        let count = if now_ms.saturating_sub(back_ms) > good_for { 1 } else { before.saturating_add(1) };
+        self.ejections.store(count, Relaxed);
+        self.in_row.store(0, Relaxed);
+        self.rests_until_ms.store(0, Relaxed);
+        self.ejected_until_ms.store(now_ms.saturating_add(millis(rule.time.saturating_mul(count))), Relaxed);
+    }
+
+    /// Counts the result of a health check. Returns whether `fall` failures or `rise` successes in a row now call for a
+    /// change.
+    pub(super) fn check(&self, is_well: bool, (fall, rise): (u32, u32)) -> bool {
+        let fails = self.fails_checks.load(Relaxed);
+        if is_well != fails {
+            self.checks_in_row.store(0, Relaxed);
+            return false;
+        }
+        let row = self.checks_in_row.fetch_add(1, Relaxed).saturating_add(1);
+        row >= if fails { rise } else { fall }
+    }
+
+    pub(super) fn set_fails_checks(&self, fails: bool) {
+        self.checks_in_row.store(0, Relaxed);
+        self.fails_checks.store(fails, Relaxed);
+    }
+
+    /// The endpoint may get requests again at once.
+    pub(super) fn readmit(&self) {
+        self.set_fails_checks(false);
+        self.ejected_until_ms.store(0, Relaxed);
+        self.rests_until_ms.store(0, Relaxed);
+    }
+}
+
+const fn cause_code(ending: Ending) -> u8 {
+    match ending {
+        Ending::Unreachable => 1,
+        Ending::Late => 2,
+        Ending::Broken => 3,
+        Ending::Answered(_) | Ending::Reached | Ending::Connected | Ending::Abandoned => 0,
+    }
+}
+
+const fn cause_of(code: u8) -> OutCause {
+    match code {
+        1 => OutCause::Unreachable,
+        2 => OutCause::Late,
+        3 => OutCause::Broken,
+        _ => OutCause::ServerErrors,
+    }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,42 @@
+//! The results and errors of evaluating an expression.
+
+use skein_common::metric::Labels;
+
+use super::Grouping;
+
+/// A value with its labels.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Element {
+    pub labels: Labels,
+    pub value: f64,
+}
+
+/// The result of an expression.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Value {
+    Scalar(f64),
+    Vector(Vec<Element>),
+}
+
+/// Why a valid expression cannot be evaluated.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EvalError {
+    #[error(
+        "multiple series on the {side} side have the labels {labels}: use on(...), ignoring(...) or \
+         group_left"
+    )]
+    Ambiguous { side: &'static str, labels: String },
+    #[error("multiple results have the same labels {labels}")]
+    Twice { labels: String },
+}
+
+pub(super) type Evaluated<T> = Result<T, EvalError>;
+
+/// The labels that identify the group.
+pub(super) fn group(labels: &Labels, grouping: &Grouping) -> Labels {
+    let kept = |name: &str| match grouping {
+        Grouping::By(names) => names.iter().any(|by| by == name),
+        Grouping::Without(names) => !names.iter().any(|without| without == name),
+    };
+    labels.iter().filter(|(name, _)| kept(name)).collect()
+}

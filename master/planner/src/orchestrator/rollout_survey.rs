@@ -1,0 +1,33 @@
+//! The state of a service's slots, from which `rollout` and `rollout_outcome` decide.
+
+use skein_common::instance::Slot;
+
+/// A slot whose instance has to be replaced.
+pub(super) struct Candidate {
+    pub(super) slot: Slot,
+    pub(super) reason: String,
+    pub(super) ready: bool,
+    /// Must leave its node.
+    pub(super) misplaced: bool,
+}
+
+/// The state of the slots, as the plan leaves them.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub(super) candidates: Vec<Candidate>,
+    /// Slots that are being changed, or that are not Ready yet.
+    pub(super) unsettled: usize,
+    /// Slots without a Ready instance.
+    pub(super) unavailable: usize,
+    /// Slots whose instance runs the current spec, Ready or not.
+    pub(super) updated: usize,
+    pub(super) total: usize,
+    /// Slots without an instance that no plan can give one now. They count in `unavailable` only.
+    pub(super) stranded: usize,
+    /// Slots that cannot be changed now. They count in none of the other fields.
+    pub(super) away: usize,
+    /// Number of slots in `away` that are Ready nevertheless.
+    pub(super) serving_away: u32,
+    /// Slots whose successor has been started beside the holder.
+    pub(super) moving: usize,
+}
