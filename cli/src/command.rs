@@ -155,7 +155,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
         Command::Recovery(command) => recovery::run(app, command).await,
         Command::Volume(command) => Box::pin(volume::run(app, command)).await,
         Command::Version(args) => version::run(app, &args).await,
-        // These commands have already run, because they need no master.
+        // These commands have already run, because they do not need a master.
         Command::Context(_)
         | Command::Logout(_)
         | Command::Up(_)

@@ -34,7 +34,7 @@ pub fn script(shell: Shell) -> Option<String> {
         Shell::Bash => {
             Some(format!("if command -v skein >/dev/null; then\n    eval \"$({VARIABLE}=bash skein)\"\nfi\n"))
         }
-        // zsh loads a file in fpath at the first completion, so the script must also answer that completion.
+        // zsh loads a file in fpath on the first completion, so the script must also handle that completion.
         Shell::Zsh => Some(format!(
             "#compdef skein\nif command -v skein >/dev/null; then\n    eval \"$({VARIABLE}=zsh skein)\"\n    \
              if [ \"$funcstack[1]\" = _skein ]; then _clap_dynamic_completer_skein \"$@\"; fi\nfi\n"

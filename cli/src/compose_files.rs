@@ -22,7 +22,7 @@ pub fn read(app: &App, files: &[PathBuf], stack: Option<&str>) -> Result<Stack, 
         _ => None,
     };
     let folder = folder.unwrap_or_else(|| app.folder.clone());
-    // The name of the folder may become the name of the stack, so `.` must be resolved.
+    // The directory name may become the stack name, so `.` must be resolved.
     let folder = folder.canonicalize().unwrap_or(folder);
     let input = compose::Input {
         files: &sources,

@@ -40,7 +40,7 @@ impl Interceptor for Bearer {
     }
 }
 
-/// The credentials with which a command authenticates its user and verifies the cluster.
+/// The credentials that a command uses to authenticate its user and verify the cluster.
 #[derive(Clone, Default)]
 pub struct Access {
     pin: Option<Digest>,
@@ -89,7 +89,7 @@ impl Access {
     /// # Errors
     /// Why this master cannot be used.
     pub async fn connect(&self, address: &str) -> Result<Connection, String> {
-        // A master treats everyone who may open its socket as root.
+        // A master treats anyone who can open its socket as root.
         let (uri, trust, bearer) = if is_socket(address) {
             (address.to_owned(), &Trust::Plain, Bearer::default())
         } else {
@@ -117,7 +117,7 @@ pub fn is_socket(address: &str) -> bool {
 
 /// Whether the master at this address accepts only encrypted connections.
 pub async fn expects_encryption(address: &str) -> bool {
-    // No cluster has this pin. A port that speaks TLS shows a certificate, which is then refused.
+    // No cluster has this pin, so a TLS port presents a certificate that is then rejected.
     let Ok(trust) = Trust::cluster(Digest([0; 32])) else { return false };
     let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return false };
     match timeout(CONNECT_TIMEOUT, trust.connect(&endpoint)).await {

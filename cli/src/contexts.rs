@@ -258,7 +258,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("contexts.toml");
         let mode = || std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
-        // As older versions wrote it.
+        // The format that older versions wrote.
         std::fs::write(&path, "current = \"a\"\n[contexts.a]\nmasters = [\"m1:7070\"]\n").unwrap();
         std::fs::write(path.with_extension("toml.new"), "left behind").unwrap();
         let mut contexts = load(&path).unwrap();
@@ -292,7 +292,7 @@ mod tests {
             (None, "m1:7070", "01", "m1"),
             (None, "10.0.0.9:7070", "01", "m1"),
             (None, "m1:7080", "02", "m1:7080"),
-            // The cluster at this address was set up anew.
+            // The cluster at this address was recreated.
             (None, "m1:7080", "05", "m1:7080"),
             (Some("prod"), "p1:7070", "03", "prod"),
             (None, "p2:7070", "03", "prod"),

@@ -49,7 +49,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
         return of_job(name, service, run, instances);
     }
     // An instance may be newer than the known state of the service. After a rollback, an older generation with the same
-    // spec is current, too.
+    // spec also counts as current.
     let current = |instance: &&&Instance| {
         instance.generation >= service.generation
             || service.current_generations.contains(&instance.generation)
@@ -60,7 +60,8 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
     let ready = new.iter().filter(|instance| is_ready(instance)).count();
     let ending = here.iter().filter(|i| !is_wanted(i) && !is_over(i)).count();
     let away = if is_global(service) { nodes_of(&lost) } else { Vec::new() };
-    // A rollout does not wait for nodes that accept nothing new. They keep their old instance until they do.
+    // A rollout does not wait for nodes that accept no new instances. They keep their old instance until they accept
+    // new ones again.
     let kept = if is_global(service) && has_completed(service) { old.as_slice() } else { &[] };
     let mut parts = parts(&new);
     if ending > 0 {
@@ -177,7 +178,7 @@ fn of_job(name: &str, service: &Service, run: &JobRun, instances: &[&Instance]) 
     let completed = service.status.as_ref().map_or(0, |status| status.completed);
     let wanted = desired(service);
     match run.phase() {
-        // The reason names the nodes that were left out.
+        // The reason lists the skipped nodes.
         JobPhase::Completed => {
             GoalStatus::new(with_reason(&format!("{name} {completed}/{wanted} completed"), &run.reason), true)
         }
@@ -354,7 +355,7 @@ mod tests {
         assert!(of_running("web", 1, &global, &[&ready, &ready]).reached);
     }
 
-    /// The status of the cluster may include the instance on a node that is down, or leave it out.
+    /// The cluster's status may or may not count the instance on a node that is down.
     #[test]
     fn a_global_service_does_not_wait_for_a_node_that_is_down() {
         let ready = instance(2, Desired::Run, Phase::Ready, "");

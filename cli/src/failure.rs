@@ -41,7 +41,7 @@ pub enum Failure {
     Changes,
     /// The plan could not be computed.
     NoPlan(Box<Failure>),
-    /// Exit code of a command in a container, which has written its own messages.
+    /// The exit code of a command in a container, which has already printed its own messages.
     Command(u8),
     /// Standard output cannot be written.
     Output(io::Error),
@@ -204,7 +204,7 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let message = if self.message.is_empty() { self.code.description() } else { &self.message };
-        // A summary that only repeats the field errors is left out.
+        // A summary that only repeats the field errors is omitted.
         if self.fields.is_empty() {
             f.write_str(message)?;
         } else {

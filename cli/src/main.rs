@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         }
     };
     let code = runtime.block_on(run::run());
-    // Calls that are still open must not delay the exit.
+    // In-flight calls must not delay the exit.
     runtime.shutdown_background();
     ExitCode::from(code)
 }

@@ -29,7 +29,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_WRITE: Duration = Duration::from_secs(3);
 /// How long skein retries when no master responds at all. Masters that have just started need this long.
 const FIRST_CONTACT: Duration = Duration::from_secs(2);
-/// After this time, the user is told why there is no response yet.
+/// After this time, the command reports why it is still waiting.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub enum Repeat {
     Read,
     /// A write that carries a `request_id`.
     Write,
-    /// A change that may take long. A retry continues it instead of starting it again.
+    /// A long-running change. A retry resumes it instead of restarting it.
     Resumable,
     /// Retried only if it definitely had no effect.
     WhenNotDone,
@@ -218,7 +218,7 @@ impl Masters {
         answer.take().ok_or_else(|| Failure::Failed("the master sent no response".to_owned()))
     }
 
-    /// Not generic, so that it is compiled once and not for each call of the API.
+    /// Not generic, so that it is compiled once instead of once per API call.
     async fn retry<'a>(
         &self,
         repeat: Repeat,

@@ -223,7 +223,7 @@ impl<'a> View<'a> {
         Ok(standings)
     }
 
-    /// Returns problems of nodes whose instances are healthy, such as a published port that another program uses.
+    /// Returns node-level problems of healthy instances, such as a published port that another process uses.
     fn warnings(&self) -> Vec<String> {
         let ids = self.goals.iter().filter_map(|goal| match goal {
             Goal::Running { id, .. } => Some(id.as_str()),
@@ -256,7 +256,7 @@ impl<'a> View<'a> {
         tokio::select! {
             news = self.watch.next() => match news {
                 Ok(news) => self.take(news),
-                // A service that is being removed may be gone before its watch begins.
+                // A service that is being removed may be gone before its watch starts.
                 Err(failure) if failure.is_not_found() => sleep_until(looked + LONGEST_PAUSE).await,
                 Err(failure) => return Err(failure),
             },

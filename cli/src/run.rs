@@ -23,7 +23,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 /// Runs the command line of this process and returns its exit code.
 pub async fn run() -> u8 {
     let arguments: Vec<OsString> = env::args_os().collect();
-    // Compose files can only use variables that are valid text.
+    // Compose files can only use variables that are valid UTF-8.
     let environment: BTreeMap<String, String> = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
@@ -92,14 +92,14 @@ async fn with_cluster(app: &App, command: Command) -> u8 {
 }
 
 async fn ctrl_c() {
-    // If the handler cannot be installed, Ctrl-C ends the process directly, which is also correct.
+    // If the handler cannot be installed, Ctrl-C terminates the process directly, which is also correct.
     if tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Explains a command line that cannot be parsed. For a Docker command it names the equivalent Skein command instead of
-/// one with a similar name.
+/// Explains a command line that cannot be parsed. For a Docker command it suggests the Skein equivalent instead of a
+/// similarly named command.
 fn explain(error: &clap::Error, arguments: &[OsString], terminal: &Terminal) -> u8 {
     if error.use_stderr() {
         let text = error.render().to_string();
@@ -137,7 +137,7 @@ fn connect(
 ) -> Result<App, Failure> {
     let target = match command {
         Command::Login(args) => args.target()?,
-        // A locked master answers only on its own socket.
+        // A locked master responds only on its local socket.
         Command::Cluster(cluster::Command::Unlock(_)) if global.master.is_empty() => target::this_machine(),
         _ => target::choose(&global.master, global.context.as_deref(), &environment)?,
     };

@@ -32,7 +32,7 @@ pub struct SwarmStack {
     pub notes: Vec<String>,
 }
 
-/// The top-level sections that the services of a stack refer to, and what the user has to do.
+/// The top-level sections that a stack's services refer to, and the manual steps left for the user.
 #[derive(Default)]
 struct Shared {
     volumes: Section,

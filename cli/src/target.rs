@@ -14,7 +14,7 @@ use crate::{
     masters::{DEFAULT_PORT, parse_address},
 };
 
-/// Where the masters of this machine have their sockets.
+/// The directory that contains the sockets of local masters.
 const SOCKETS: &str = "/run/skein";
 pub const PIN: &str = "SKEIN_CLUSTER_PIN";
 const TOKEN: &str = "SKEIN_TOKEN";
@@ -61,7 +61,7 @@ pub fn choose(
         }
     } else {
         let addresses = parse(&given)?;
-        // Masters that are named need no contexts, so an unreadable file does not matter.
+        // Explicitly specified masters do not need a context, so an unreadable file is ignored.
         let known = contexts::load(&path).unwrap_or_default().with_master(&addresses);
         (addresses, known.unwrap_or_default())
     };
@@ -90,7 +90,7 @@ fn of_this_machine(folder: &Path) -> String {
     let mut sockets: Vec<_> =
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sock")).collect();
     sockets.sort();
-    // A master that has ended leaves its socket behind, which then refuses connections.
+    // A master that has exited leaves a stale socket, which refuses connections.
     let usable = sockets.iter().find(|path| UnixStream::connect(path).is_ok());
     usable.map_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}"), |path| format!("unix:{}", path.display()))
 }

@@ -1,7 +1,7 @@
 //! Reads typical public Compose files, and compares the result with a reviewed one.
 //!
-//! Each `corpus/NAME.yaml` is read by itself. `corpus/NAME.txt` contains the expected findings and services. `BLESS=1`
-//! rewrites these files.
+//! Each `corpus/NAME.yaml` is read separately. `corpus/NAME.txt` contains the expected diagnostics and services.
+//! `BLESS=1` rewrites these files.
 
 #![allow(clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
 
@@ -213,7 +213,7 @@ fn the_examples_are_right() {
     }
 }
 
-/// Only the file that tests refusals is refused.
+/// Only the file that tests rejections is rejected.
 #[test]
 fn what_is_refused() {
     for path in files() {

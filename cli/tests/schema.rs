@@ -1,7 +1,6 @@
-//! Tests that every key in the public schemas of Compose files is read, ignored with a warning, or refused with a
-//! reason.
+//! Tests that every key in the public Compose schemas is read, ignored with a warning, or rejected with a reason.
 //!
-//! `schema/*.json` are unmodified copies of those schemas. Deliberately not here: the message for each key (`corpus`).
+//! `schema/*.json` are unmodified copies of those schemas. See `corpus` for the message of each key.
 
 #![allow(clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
 
@@ -57,7 +56,7 @@ impl Schema {
     }
 }
 
-/// Returns the findings for a file: path and message.
+/// Returns the path and message of each diagnostic for a file.
 fn said(file: &Value) -> Vec<String> {
     let input = Input {
         files: &[Source { name: "f".to_owned(), text: file.to_string() }],

@@ -87,7 +87,7 @@ const SECURITY: [(&str, EmailSecurity); 3] =
     [("starttls", EmailSecurity::StartTls), ("tls", EmailSecurity::Tls), ("none", EmailSecurity::None)];
 const MAX_DEPTH: usize = 16;
 
-/// A parsed file. It keeps the positions, so that errors from the cluster can be shown at their place.
+/// A parsed file. It keeps source positions, so that errors from the cluster can point to the offending line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlertFile {
     pub config: AlertConfig,
@@ -112,7 +112,7 @@ impl AlertFile {
         if found.is_empty() { Ok(file) } else { Err(found) }
     }
 
-    /// Turns what the cluster reports about a field into a finding at the place of that field.
+    /// Converts the cluster's message about a field into a diagnostic at that field's source position.
     #[must_use]
     pub fn place(&self, field: &str, message: &str) -> Diagnostic {
         let path = field.strip_prefix("config.").unwrap_or(field);
@@ -127,7 +127,7 @@ impl AlertFile {
     }
 }
 
-/// Returns the position of a field such as `rules[0].expr`, or of the nearest field around it.
+/// Returns the position of a field such as `rules[0].expr`, or of its closest enclosing field.
 fn locate(root: &Node, path: &str) -> Position {
     let (mut node, mut at) = (root, root.at);
     let words = path.split(['.', '[', ']']).filter(|word| !word.is_empty());

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Go's `time.ParseDuration`, without signs: `1m30s`, `1.5h`, `300ms`, `0`.
 ///
 /// # Errors
-/// What is wrong and what would be accepted.
+/// When the duration is invalid. The message describes the accepted syntax.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("{text:?} is not a valid duration: use a value such as 90s, 1m30s or 500ms");
     if text == "0" {
@@ -60,7 +60,7 @@ fn decimal(number: &str, unit: u128) -> Option<u128> {
 /// Docker's `RAMInBytes`: `512M`, `1.5g`, `64MiB`, `100kb`, `1024`; all units are powers of 1,024.
 ///
 /// # Errors
-/// What is wrong and what would be accepted.
+/// When the size is invalid. The message describes the accepted syntax.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let wrong =
         || format!("{text:?} is not a valid size: use a value such as 512M, 1.5G or a number of bytes");
@@ -82,7 +82,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 /// `0.5` CPUs are 500 thousandths. Finer values are rounded, but never to 0, because 0 means no limit.
 ///
 /// # Errors
-/// What is wrong and what would be accepted.
+/// When the CPU count is invalid. The message describes the accepted syntax.
 pub fn parse_cpu_millis(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a valid number of CPUs: use a value such as '0.5' or '2'");
     let nano = decimal(text, 1_000_000_000).ok_or_else(wrong)?;

@@ -56,7 +56,7 @@ fn alone(text: &str, report: &mut Report) -> Option<AutoscalePolicy> {
     Some(policy)
 }
 
-/// Reads the policy, and records the place of every field that the cluster may report an error about.
+/// Reads the policy, and records the source position of every field that the cluster may reject.
 pub fn read(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<AutoscalePolicy> {
     read_with(field, None, origins, report)
 }
@@ -115,7 +115,7 @@ fn read_with(
     Some(policy)
 }
 
-/// Reports invalid cron lines and time zones at their place in the file.
+/// Reports invalid cron expressions and time zones at their source positions.
 fn check_times(policy: &AutoscalePolicy, origins: &Origins, report: &mut Report) {
     let mut found = Violations::default();
     policy.check_times("spec.autoscale", &mut found);
@@ -197,7 +197,8 @@ fn external(item: &Field<'_>, policy: &mut AutoscalePolicy, origins: &mut Origin
     }
 }
 
-/// Reads `combine: max` or `weighted`. `alpha` or `beta` alone implies weighted, and the other one gets the rest of 1.
+/// Reads `combine: max` or `weighted`. Setting only `alpha` or `beta` implies `weighted`, and the other defaults to 1
+/// minus that value.
 fn combination(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut Report) {
     let choices = [("max", false), ("weighted", true)];
     let weighted = section.get("combine").and_then(|field| field.choice(&choices, report));

@@ -72,7 +72,7 @@ fn whole(
     })
 }
 
-/// `restore`, or a section that says when.
+/// `restore`, or a section that specifies when to restore.
 fn node_loss(field: &Field<'_>, report: &mut Report) -> Option<NodeLossRestore> {
     let rule = NodeLossRestore::default();
     if !matches!(field.node.value, Value::Map(_)) {

@@ -25,7 +25,7 @@ use super::{
     yaml::Value,
 };
 
-/// Label of a config with its name in the Compose file.
+/// The config label that holds the config's name in the Compose file.
 pub const CONFIG_LABEL: &str = "skein.config";
 
 /// The declared configs and secrets by their name in the file.
@@ -76,7 +76,7 @@ impl Kind {
         }
     }
 
-    /// Keys that say where the content comes from.
+    /// Keys that specify the source of the content.
     const fn sources(self) -> &'static [&'static str] {
         match self {
             Self::Config => &["file", "content", "environment"],
@@ -84,7 +84,7 @@ impl Kind {
         }
     }
 
-    /// Returns the path in the container for a target. As in Docker, a config without a path is a file in the root folder.
+    /// Returns the container path for a target. As in Docker, a config without a path is a file in the root directory.
     fn path(self, target: &str) -> String {
         match self {
             _ if target.starts_with('/') => target.to_owned(),
@@ -104,8 +104,8 @@ impl Configs {
         Self { configs: read(Kind::Config, "configs"), secrets: read(Kind::Secret, "secrets") }
     }
 
-    /// Returns the name in the cluster of a certificate or key. As in the cluster, a secret goes before a config of the same
-    /// name.
+    /// Returns the cluster-wide name of a certificate or key. As in the cluster, a secret takes precedence over a
+    /// config with the same name.
     pub fn certificate(&self, name: &str) -> Option<&str> {
         self.secrets.get(name).or_else(|| self.configs.get(name)).map(|declared| declared.name.as_str())
     }
@@ -219,7 +219,7 @@ fn external(kind: Kind, key: &str, section: &Section<'_>, report: &mut Report) -
     Some(name)
 }
 
-/// Reports what the cluster would refuse.
+/// Reports violations that the cluster would reject.
 fn is_valid(kind: Kind, spec: &ConfigSpec, field: &Field<'_>, report: &mut Report) -> bool {
     let (name, size) = (&spec.name, spec.content.len());
     let found: Vec<String> = match kind {
@@ -247,7 +247,7 @@ fn content(
     let sources = kind.sources();
     let given: Vec<_> = sources.iter().filter_map(|key| Some((*key, section.get(key)?))).collect();
     let [(source, from)] = given.as_slice() else {
-        // A wrong key was probably meant to be the source.
+        // An unknown key was probably meant to be the source.
         if keys_are_valid || !given.is_empty() {
             let message = format!("exactly one of {} or external is required", sources.join(", "));
             field.error(report, message);

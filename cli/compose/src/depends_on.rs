@@ -73,7 +73,7 @@ fn is_known(field: &Field<'_>, name: &str, services: &BTreeSet<String>, report: 
     false
 }
 
-/// Checks that only jobs are waited for to complete.
+/// Checks that only jobs are used as dependencies that must complete.
 pub fn check(services: &[StackService], report: &mut Report) {
     let jobs: BTreeMap<&str, bool> =
         services.iter().map(|service| (service.key.as_str(), service.spec.mode.is_job())).collect();
@@ -152,7 +152,7 @@ impl Order {
         }
     }
 
-    /// Finds a cycle by following dependencies. This always succeeds when no remaining service is free of dependencies.
+    /// Finds a cycle by following dependencies. This always succeeds if every remaining service has a dependency.
     fn circle(&mut self, services: &[StackService]) -> Option<Vec<usize>> {
         while *self.open.get(self.start)? == 0 {
             self.start += 1;

@@ -9,7 +9,7 @@ use crate::suggest::closest_word;
 
 /// Maximum number of misspelled names with a suggestion, because each is compared with all known names.
 const MAX_SUGGESTIONS: usize = 20;
-/// Maximum number of further lines that a warning lists.
+/// Maximum number of additional lines that a warning lists.
 const MAX_LINES: usize = 10;
 
 /// A position in a file. Lines and columns start at 1.
@@ -34,18 +34,18 @@ pub enum Severity {
     Error,
 }
 
-/// One finding.
+/// An error or a warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnostic {
     pub severity: Severity,
-    /// The file that the finding is about: a Compose file, or a file that it refers to.
+    /// The file that the diagnostic is about: a Compose file, or a file that it refers to.
     pub file: String,
     /// `None` if it is about the file as a whole.
     pub at: Option<Position>,
     /// Path of the key in the file, `services.web.ports[0]`; empty for the file as a whole.
     pub path: String,
     pub message: String,
-    /// Further lines with the same finding.
+    /// Other lines with the same diagnostic.
     pub also: Vec<usize>,
 }
 
@@ -73,7 +73,7 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// All findings of one run.
+/// All diagnostics of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     files: Vec<String>,
@@ -125,7 +125,7 @@ impl Report {
         self.push(file, found);
     }
 
-    /// Adds a finding about another file, such as `.env`, or about a line of it.
+    /// Adds a diagnostic about another file, such as `.env`, or about one of its lines.
     pub fn add_in(
         &mut self,
         severity: Severity,
@@ -144,7 +144,7 @@ impl Report {
         self.push(0, found);
     }
 
-    /// Adds a finding. Equal warnings about the same key are merged into one that lists all lines.
+    /// Adds a diagnostic. Identical warnings about the same key are merged into one that lists all lines.
     pub fn add(&mut self, severity: Severity, at: Position, path: &str, message: String) {
         if severity == Severity::Warning {
             let key = (at.file, last_key(path).to_owned(), message.clone());
@@ -164,7 +164,7 @@ impl Report {
         self.found.push((file, found));
     }
 
-    /// Returns the most similar name as a question to append to a message, or an empty text if no name is similar.
+    /// Returns a "did you mean" suffix for a message, or an empty string if no name is similar.
     pub fn suggest<'a>(&mut self, typed: &str, names: impl Iterator<Item = &'a str>) -> String {
         if self.suggestions == MAX_SUGGESTIONS {
             return String::new();
@@ -181,7 +181,7 @@ impl Report {
         self.errors
     }
 
-    /// Returns all findings, ordered by file and position.
+    /// Returns all diagnostics, sorted by file and position.
     pub fn into_diagnostics(mut self) -> Vec<Diagnostic> {
         for (_, found) in &mut self.found {
             found.also.sort_unstable();

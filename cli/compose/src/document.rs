@@ -49,7 +49,7 @@ fn substitute_sections(
     }
 }
 
-/// As in Docker, a value with a replaced variable is always text, whatever it looks like.
+/// As in Docker, an interpolated value is always a string, even if it looks like another type.
 fn substitute(
     node: &mut Node,
     path: &str,

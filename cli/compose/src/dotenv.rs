@@ -124,7 +124,7 @@ fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
     None
 }
 
-/// Replaces the escapes of a shell and keeps all others. `\$` becomes `$$`, which the substitution turns into a dollar
+/// Expands shell escape sequences and keeps all others. `\$` becomes `$$`, which interpolation turns into a dollar
 /// sign.
 fn unescape(body: &str) -> String {
     let mut text = String::new();

@@ -3,7 +3,7 @@
 //! Invariant: an encoding is either recognised or rejected, never guessed. UTF-8 and UTF-16 cannot be mistaken for each
 //! other. Single-byte encodings can, so such a file is rejected, and the error points to the offending line.
 
-/// Reports where a file stops being text, and what encoding it seems to have.
+/// The line at which decoding failed, and the file's likely encoding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
     #[error("line {line} is not UTF-8 (it looks like {looks_like}): save the file as UTF-8")]
@@ -17,7 +17,7 @@ pub enum NotText {
 /// Decodes UTF-8, and UTF-16 in either byte order. A byte-order mark is removed.
 ///
 /// # Errors
-/// When the bytes are in another encoding, or no text at all.
+/// When the bytes are in another encoding, or are binary data.
 pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
     let text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,

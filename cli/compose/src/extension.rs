@@ -21,7 +21,7 @@ use super::{
     yaml::Value,
 };
 
-/// A service can use this word instead of its own name.
+/// The keyword that a service can use to refer to itself.
 const SELF: &str = "self";
 /// Resolves the names of services in a Compose file.
 pub struct Names<'a> {
@@ -248,7 +248,8 @@ fn disruption(field: &Field<'_>, report: &mut Report) -> Option<Disruption> {
     }
 }
 
-/// A stop-first update stops an instance before it starts the next one, so one of them must be dispensable.
+/// A stop-first update stops an instance before it starts the replacement, so the disruption budget must allow one
+/// instance to be down.
 fn blocks_updates(spec: &ServiceSpec) -> Option<String> {
     let Mode::Replicated { replicas } = spec.mode else { return None };
     let Some(Disruption::MinAvailable(least)) = spec.disruption else { return None };

@@ -14,7 +14,7 @@ use super::{
     yaml::{Entry, Node, Scalar, Value},
 };
 
-/// A value and its place.
+/// A value with its key path and source position.
 #[derive(Debug, Clone)]
 pub struct Field<'a> {
     pub path: String,
@@ -69,7 +69,7 @@ impl<'a> Field<'a> {
         matches!(self.node.value, Value::Map(_)).then(|| self.free_section(&mut Report::default())).flatten()
     }
 
-    /// Returns a map whose keys are chosen by the author of the file.
+    /// Returns a map with user-defined keys.
     pub fn free_section(&self, report: &mut Report) -> Option<Section<'a>> {
         match &self.node.value {
             Value::Map(entries) => Some(Section { path: self.path.clone(), entries }),
@@ -104,7 +104,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Returns text, with a warning for a number that Docker would print differently.
+    /// Returns a string, and warns about a number that Docker would print differently.
     pub fn text(&self, report: &mut Report) -> Option<String> {
         let scalar = self.scalar("text", report)?;
         if scalar.is_null() {
@@ -185,7 +185,7 @@ impl<'a> Field<'a> {
         pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
     }
 
-    /// Returns a whole number. Quoted numbers are accepted, because variables are always text.
+    /// Returns an integer. Quoted numbers are accepted, because variables are always strings.
     pub fn integer(&self, low: u64, high: u64, report: &mut Report) -> Option<u64> {
         let expected = format!("a whole number from {low} to {high}");
         let scalar = self.scalar(&expected, report)?;
@@ -210,7 +210,7 @@ impl<'a> Field<'a> {
         self.integer(low.into(), u32::MAX.into(), report).and_then(|count| u32::try_from(count).ok())
     }
 
-    /// Returns a whole number that may be negative.
+    /// Returns a signed integer.
     pub fn signed(&self, report: &mut Report) -> Option<i64> {
         let expected = "a whole number";
         let scalar = self.scalar(expected, report)?;
@@ -265,7 +265,7 @@ impl<'a> Field<'a> {
         parse(&scalar.text).map_err(|message| self.error(report, message)).ok()
     }
 
-    /// Returns the choice that the word stands for.
+    /// Returns the choice that matches the keyword.
     pub fn choice<T: Clone>(&self, choices: &[(&str, T)], report: &mut Report) -> Option<T> {
         let text = self.text(report)?;
         let found = choices.iter().find(|(name, _)| *name == text).map(|(_, value)| value.clone());

@@ -21,13 +21,13 @@ struct Tool {
     read: fn(&Labels) -> Meaning,
 }
 
-/// What the labels of a tool ask for.
+/// The behavior that a tool's labels configure.
 enum Meaning {
     Routes(Routes),
     Schedule { cron: String, skips_running: bool },
 }
 
-/// Labels of other tools as keys of Skein.
+/// Labels of other tools, translated to Skein keys.
 #[derive(Debug, Default, PartialEq)]
 pub struct Translation {
     /// Keys of `x-skein`.
@@ -104,14 +104,14 @@ pub fn translate(labels: &mut Labels) -> Translation {
 }
 
 impl Translation {
-    /// Whether the labels made a job of a service.
+    /// Whether the labels turned the service into a job.
     pub fn is_job(&self) -> bool {
         self.extension.contains_key("schedule")
     }
 }
 
 impl Meaning {
-    /// Describes the keys of Skein in one line.
+    /// Describes the equivalent Skein keys in one line.
     fn instead(&self) -> String {
         match self {
             Self::Routes(found) => routes(found),
@@ -123,7 +123,7 @@ impl Meaning {
         }
     }
 
-    /// Adds the keys of Skein, unless something is missing for them.
+    /// Adds the equivalent Skein keys, unless required information is missing.
     fn put_into(&self, done: &mut Translation) -> bool {
         match self {
             Self::Routes(found) => {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, path::Path};
 /// One Compose file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// Name of the file in findings.
+    /// The file name shown in diagnostics.
     pub name: String,
     pub text: String,
 }

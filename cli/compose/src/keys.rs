@@ -454,7 +454,7 @@ pub const SECRET: Keys = &[
         ),
     ),
 ];
-/// Of configs and of secrets.
+/// Keys of a config or secret mount.
 pub const CONFIG_MOUNT: Keys =
     &[("gid", Read), ("mode", Read), ("source", Read), ("target", Read), ("uid", Read)];
 pub const NETWORK: Keys = &[
@@ -533,7 +533,7 @@ fn unknown(key: &str, keys: Keys) -> String {
     }
 }
 
-/// Keys of a file of pools.
+/// Keys of a pool file.
 pub const POOLS: Keys = &[("pools", Read)];
 
 pub const POOL: Keys = &[

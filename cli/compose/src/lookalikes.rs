@@ -42,7 +42,7 @@ pub fn near(text: &str, at: Position) -> Option<(Position, String)> {
     None
 }
 
-/// Returns the first such character of a line or value: its column, starting at 0, and what to do about it.
+/// Returns the 0-based column of the first such character in a line or value, and advice on how to fix it.
 pub fn space(line: &str) -> Option<(usize, String)> {
     let (column, (char, name)) = line.chars().enumerate().find_map(|(column, c)| {
         let known = SPACES.iter().find(|(known, _)| *known == c)?;

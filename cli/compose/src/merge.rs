@@ -36,9 +36,9 @@ enum Rule {
     Ports,
     /// Merges configs and secrets by the object that they refer to.
     Sources,
-    /// Merges options only for the same driver, because another driver does not know them.
+    /// Merges options only if the driver is the same, because options are driver-specific.
     Logging,
-    /// Merges a health check. A test and `disable: true` exclude each other.
+    /// Merges a health check. A test and `disable: true` are mutually exclusive.
     Healthcheck,
 }
 
@@ -276,7 +276,7 @@ fn scalar(node: &Node) -> Option<&Scalar> {
     }
 }
 
-/// Returns the text itself, or the text at a key of a map.
+/// Returns the item if it is a string, or the string at `key` if it is a map.
 fn text_of(item: &Node, key: &str) -> Option<String> {
     match &item.value {
         Value::Scalar(scalar) => Some(scalar.text.clone()),
@@ -311,7 +311,7 @@ fn as_map(node: Node, separator: char) -> Node {
         let value = Node { at: item.at, value: Value::Scalar(value), tag: item.tag };
         Entry { key, key_at: item.at, value }
     };
-    // If a name occurs several times, the last one counts.
+    // If a name occurs several times, the last one wins.
     let (mut entries, mut seen) = (Vec::new(), HashSet::new());
     for entry in items.into_iter().map(entry).rev() {
         if seen.insert(entry.key.clone()) {

@@ -66,7 +66,7 @@ pub fn declared(field: &Field<'_>, report: &mut Report) -> Networks {
         found.insert(name.to_owned(), None);
         let Some(network) = field.section(keys::NETWORK, report) else { continue };
         match of_engine(name, &network) {
-            // The default network contains all services that name no network.
+            // Services that list no network join the default network.
             Some(special) if name == "default" => special.report(name, &field, report),
             special => found.extend([(name.to_owned(), special)]),
         }

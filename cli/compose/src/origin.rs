@@ -20,7 +20,7 @@ impl Origins {
         self.0.push((field.into(), Origin { path: path.to_owned(), at }));
     }
 
-    /// Returns the origin of the field, or of the nearest field around it.
+    /// Returns the origin of the field, or of its closest enclosing field.
     pub fn find(&self, field: &str) -> Option<&Origin> {
         self.0
             .iter()

@@ -11,14 +11,14 @@ use super::{StackService, diagnostic::Report};
 
 const TASKS: &str = "tasks.";
 
-/// `tasks.NAME` or `tasks.NAME:PORT` in a text.
+/// An occurrence of `tasks.NAME` or `tasks.NAME:PORT` in a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TaskName<'a> {
     name: &'a str,
     port: Option<u16>,
 }
 
-/// Warns about every text that expects addresses of containers.
+/// Warns about every string that expects container addresses.
 pub fn check(services: &[StackService], report: &mut Report) {
     let mut names: HashMap<&str, &StackService> = HashMap::new();
     for service in services.iter().rev() {
@@ -41,8 +41,8 @@ pub fn check(services: &[StackService], report: &mut Report) {
     }
 }
 
-/// Returns whether the nodes have the port open, or the text is not such a name. Without a port, a text counts as such
-/// a name only if the service is in the files.
+/// Returns true if the port is open on the nodes, or the match is not a task name. A match without a port counts as a
+/// task name only if the files define the service.
 fn is_there(asked: TaskName<'_>, services: &HashMap<&str, &StackService>) -> bool {
     let Some(service) = services.get(asked.name) else { return asked.port.is_none() };
     service.spec.ports.iter().any(|known| match known.publish {

@@ -17,7 +17,7 @@ use super::{
 
 const ROLE: &str = "node.role";
 const ENGINE_LABELS: &str = "engine.labels.";
-/// Paths that every node has by itself, including the socket of the container engine. A bind mount of them is not data.
+/// Paths that exist on every node, including the container engine's socket. Bind mounts of them are not local data.
 const OF_EVERY_NODE: [&str; 7] =
     ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
 

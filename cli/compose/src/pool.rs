@@ -20,7 +20,7 @@ use super::{
     yaml::{self, Dialect},
 };
 
-/// Reads all pools of a file, in its order.
+/// Reads all pools in file order.
 ///
 /// # Errors
 /// All errors of the file, with line and column.
@@ -88,7 +88,7 @@ fn pool(name: &str, field: &Field<'_>, report: &mut Report) -> Option<PoolSpec> 
             headroom_percent: section.get("headroom").and_then(|field| percent(&field, report)),
         },
     };
-    // After an error in this pool, the checks of the cluster would only repeat it.
+    // If this pool already has an error, the cluster's validation would only repeat it.
     if report.errors() == before {
         for violation in spec.violations().0 {
             if let Some(origin) = origins.find(&violation.field) {
@@ -188,7 +188,7 @@ fn amounts(section: &Section<'_>, report: &mut Report) -> Resources {
     }
 }
 
-/// Reads a resource as agents are given it: `gpu=2`, `gpu=4:A100`.
+/// Reads a resource in the agent's syntax: `gpu=2`, `gpu=4:A100`.
 fn resource(item: &Field<'_>, report: &mut Report) -> Option<GenericResource> {
     let text = item.text(report)?;
     let read = text.split_once('=').and_then(|(name, rest)| {

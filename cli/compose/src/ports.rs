@@ -49,7 +49,7 @@ pub fn read(
         }
     }
     let Some(field) = ports.or(expose) else { return Vec::new() };
-    // Sorted as in Docker, so that another order in the file does not change the spec.
+    // Sorted as in Docker, so that reordering the file does not change the spec.
     found.sort_by_key(|(port, _, _)| (port.container_port, port.protocol, published(port)));
     origins.add("spec.ports", &field.path, field.node.at);
     for (position, (_, path, at)) in found.iter().enumerate() {
@@ -172,13 +172,13 @@ fn long(item: &Field<'_>, report: &mut Report) -> Option<PortSpec> {
     };
     let publish = match (is_host?, outside) {
         (true, Some(port)) => Publish::Host { port },
-        // In host mode without a number Docker chooses a port of the node. Here every instance gets its own port.
+        // In host mode without a published port, Docker chooses a node port. In Skein every instance gets its own port.
         (_, port) => Publish::Ingress { port },
     };
     Some(PortSpec { container_port, protocol: protocol.unwrap_or(Some(Protocol::Tcp))?, publish })
 }
 
-/// A port as clients see it. If several files publish it, the last one counts.
+/// Identifies a port as clients see it. If several files publish it, the last one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Outside {
     /// `None` if it is not published. It is then identified by the port in the container.
@@ -205,7 +205,7 @@ pub fn outside(item: &Node) -> Vec<Outside> {
     }
 }
 
-/// Removes the taken ports from an item of `ports`. What remains of a range becomes single ports.
+/// Removes the `taken` ports from an item of `ports`. The rest of a range is split into individual ports.
 pub fn without(item: Node, taken: &HashSet<Outside>) -> Vec<Node> {
     let named = outside(&item);
     let is_free = |port: &Outside| !taken.contains(port);

@@ -149,7 +149,7 @@ fn of_scalar(scalar: &Scalar, kind: Kind) -> Json {
     typed.unwrap_or_else(|| text(&scalar.as_docker_prints()))
 }
 
-/// Parses a number even if it is quoted, because a variable is always text.
+/// Parses a number even if it is quoted, because variables are always strings.
 fn number(scalar: &Scalar) -> Option<Number> {
     match scalar.meaning() {
         Meaning::Integer(value) => Number::from_i128(value),

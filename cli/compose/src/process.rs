@@ -89,7 +89,7 @@ fn logging(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Opt
     Some(Logging { driver, options })
 }
 
-/// `name:address`, `name=address`, or a map; an address may stand in brackets.
+/// `name:address`, `name=address`, or a map. The address may be enclosed in brackets.
 fn extra_hosts(field: &Field<'_>, report: &mut Report) -> Vec<String> {
     let line = |name: &str, address: &str| {
         let address = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);

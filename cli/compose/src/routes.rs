@@ -35,7 +35,7 @@ pub fn read(
         }
         spec.routes.push(route);
     }
-    // Sorted like the other ports, so that another order in the file does not change the spec.
+    // Sorted like the other ports, so that reordering the file does not change the spec.
     spec.ports.sort_by_key(|port| (port.container_port, port.protocol));
 }
 

@@ -35,7 +35,7 @@ impl Scalar {
         }
     }
 
-    /// Parses a boolean. Quoted words are accepted, because variables are always text.
+    /// Parses a boolean. Quoted values are accepted, because variables are always strings.
     pub fn flag(&self) -> Option<bool> {
         match self.text.to_lowercase().as_str() {
             "true" | "yes" | "y" | "on" => Some(true),
@@ -44,7 +44,7 @@ impl Scalar {
         }
     }
 
-    /// Parses file permissions. `0440` is octal with or without quotes, because variables are always text.
+    /// Parses file permissions. `0440` is octal with or without quotes, because variables are always strings.
     pub fn mode(&self) -> Option<u32> {
         let value = match self.meaning() {
             Meaning::Integer(value) => u32::try_from(value).ok(),

@@ -26,7 +26,7 @@ use super::{
     volumes::{self, Volumes},
 };
 
-/// What all services of a file need while they are read.
+/// Stack-wide state needed to read each service.
 pub struct StackContext<'a> {
     pub stack: &'a str,
     /// Names of all services in the files.
@@ -118,8 +118,8 @@ pub fn read(
     Some(StackService { key: key.to_owned(), spec, depends_on, roles, origins })
 }
 
-/// Reports an invalid image, and names the variable that is not set, because `web:${TAG}` without TAG only ends with a
-/// colon.
+/// Reports an invalid image. The message includes any unset variable, because `web:${TAG}` without TAG would otherwise
+/// show only a trailing colon.
 fn check_image(image: &str, field: &Field<'_>, files: &environment::Files<'_>, report: &mut Report) {
     let Some(mut problem) = wrong_image(image) else { return };
     if let Some(name) = files.variables.missed_at(field.node.at) {
@@ -128,7 +128,7 @@ fn check_image(image: &str, field: &Field<'_>, files: &environment::Files<'_>, r
     field.error(report, problem);
 }
 
-/// Reports what the cluster would refuse at the place where it was written.
+/// Reports violations that the cluster would reject, at their source positions.
 fn report_violations(spec: &ServiceSpec, origins: &Origins, report: &mut Report) {
     for FieldViolation { field, description } in spec.violations().0 {
         match origins.find(&field) {

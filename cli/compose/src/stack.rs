@@ -35,8 +35,7 @@ pub struct Stack {
 }
 
 impl Stack {
-    /// Turns what the cluster reports about a field of a service into a finding at the place in the file that set the
-    /// field.
+    /// Converts the cluster's message about a service field into a diagnostic at the position that set the field.
     pub fn place(&self, service: &StackService, field: &str, message: String) -> Diagnostic {
         let origin = service.origins.find(field);
         let file = origin.map_or(0, |origin| origin.at.file);
@@ -50,7 +49,7 @@ impl Stack {
         }
     }
 
-    /// Returns an error at a place in the files.
+    /// Returns an error at a source position.
     pub fn finding(&self, at: Position, path: &str, message: String) -> Diagnostic {
         Diagnostic {
             severity: Severity::Error,
@@ -68,10 +67,10 @@ impl Stack {
     }
 }
 
-/// Returns the stack, or all findings if at least one of them is an error.
+/// Returns the stack, or all diagnostics if at least one is an error.
 ///
 /// # Errors
-/// All findings of the file, at least one of them an error.
+/// All diagnostics, at least one of which is an error.
 pub fn read(input: &Input<'_>) -> Result<Stack, Vec<Diagnostic>> {
     let files: Vec<String> = input.files.iter().map(|file| file.name.clone()).collect();
     let mut report = Report::new(files.clone());
@@ -169,7 +168,7 @@ fn stack_name(input: &Input<'_>, field: Option<Field<'_>>, report: &mut Report) 
     }
 }
 
-/// Derives a project name from the folder as Compose does: lower case, only letters, digits, `_` and `-`.
+/// Derives a project name from the directory as Compose does: lower case, only letters, digits, `_` and `-`.
 fn name_of_folder(folder: &Path) -> Option<String> {
     let name = folder.file_name()?.to_string_lossy().to_lowercase();
     let name: String = name.chars().filter(|c| c.is_ascii_alphanumeric() || "_-".contains(*c)).collect();

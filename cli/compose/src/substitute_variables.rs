@@ -15,7 +15,7 @@ const MAX_NESTING: usize = 8;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Substituted {
     pub text: String,
-    /// Variables that are not set and have no default. They were replaced by an empty text.
+    /// Variables that are unset and have no default. They were replaced with an empty string.
     pub unset: BTreeSet<String>,
     /// Whether a `$` that starts no variable was removed.
     pub has_lost_dollar: bool,
@@ -48,7 +48,7 @@ pub fn substitute(
     let mut reader =
         Reader { rest: template.chars().peekable(), lookup, done: Substituted::default(), ends_lost: false };
     let text = reader.text(0, true)?;
-    // Docker reports a stray $ only if no variable follows it in the same text.
+    // Docker reports a stray $ only if no variable follows it in the same string.
     if reader.ends_lost { Err(SubstituteError::Dollar) } else { Ok(Substituted { text, ..reader.done }) }
 }
 

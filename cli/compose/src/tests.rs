@@ -65,7 +65,7 @@ fn lines(found: &[Diagnostic]) -> String {
     found.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the findings as text, without the name of the file.
+/// Returns the diagnostics as text, without the file name.
 fn findings(text: &str) -> String {
     let found = match read_as(None, text) {
         Ok(stack) => stack.warnings,

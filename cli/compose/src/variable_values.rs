@@ -27,9 +27,9 @@ pub struct Variables {
     problem: Option<String>,
     bad_lines: Vec<BadLine>,
     taken: RefCell<BTreeSet<String>>,
-    /// Whether a variable was looked up that the process does not have.
+    /// Whether a lookup missed the process environment and fell back to `.env`.
     is_needed: Cell<bool>,
-    /// The places that used a variable without a value, and its name.
+    /// The name of each unset variable, by the position that used it.
     missed: RefCell<BTreeMap<Position, String>>,
 }
 
@@ -39,7 +39,7 @@ impl Variables {
         let process = input.environment.clone();
         let bytes = match (input.read_file)(&path) {
             Ok(bytes) => bytes,
-            // A folder with this name is often a Python environment.
+            // A directory with this name is often a Python virtual environment.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => {
                 return Self { process, path, ..Self::default() };
             }
@@ -69,7 +69,7 @@ impl Variables {
         self.missed.borrow_mut().entry(at).or_insert_with(|| name.to_owned());
     }
 
-    /// Returns the missing variable that makes the value at this place incomplete.
+    /// Returns the unset variable that left the value at this position incomplete.
     pub fn missed_at(&self, at: Position) -> Option<String> {
         self.missed.borrow().get(&at).cloned()
     }

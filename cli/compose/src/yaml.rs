@@ -75,7 +75,7 @@ pub enum Dialect {
     /// A Compose file. `!reset` and `!override` are supported. Other tags, and all documents but the first, cause a
     /// warning, because Docker ignores them.
     Compose,
-    /// Skein's own files, in which other tags and further documents are errors.
+    /// Skein's own files, in which other tags and additional documents are errors.
     Own,
 }
 
@@ -120,7 +120,7 @@ pub fn read(text: &str, file: usize, dialect: Dialect, report: &mut Report) -> O
     }
 }
 
-/// The place in the tree that is being built.
+/// The current position in the tree that is being built.
 struct TreePosition {
     path: String,
     depth: usize,
@@ -136,7 +136,7 @@ impl TreePosition {
     }
 }
 
-/// A node and the cost of repeating it.
+/// A node and its size, which every alias to it adds again.
 #[derive(Clone)]
 struct Built {
     node: Node,
@@ -147,7 +147,7 @@ struct Built {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Size {
     nodes: usize,
-    /// Size of all texts.
+    /// Total size of all strings.
     bytes: usize,
     depth: usize,
 }
@@ -255,7 +255,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
         Ok(built)
     }
 
-    /// Returns the merge rule of a tag, and whether the tag makes a scalar a text. Standard YAML tags have no further
+    /// Returns a tag's merge rule, and whether the tag forces a scalar to be a string. Standard YAML tags have no other
     /// effect.
     fn tag(&mut self, tag: Option<&Tag>, span: Span, place: &TreePosition) -> (Option<MergeTag>, bool) {
         let Some(tag) = tag else { return (None, false) };
@@ -336,7 +336,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
     }
 }
 
-/// Adds keys of merged maps that are not set yet. If several maps have a key, the first one counts.
+/// Adds the keys of merged maps that are not set yet. If several maps have a key, the first one wins.
 fn merge(entries: &mut Vec<Entry>, merges: Vec<Node>, file: usize, span: Span) -> Result<(), Problem> {
     let wrong =
         || problem(file, span, "<< takes a map or a list of maps, usually an alias such as *defaults");

@@ -63,7 +63,7 @@ pub fn name(node: &Node) -> &str {
     node.description.as_ref().map_or(&node.id, |description| &description.name)
 }
 
-/// Returns the CPU and memory that instances may reserve: the capacity without what is reserved for other processes.
+/// Returns the CPU and memory that instances may reserve: the capacity minus the reservation for other processes.
 fn available(description: &NodeDescription) -> (u64, u64) {
     let capacity = description.capacity.unwrap_or_default();
     let reserved = description.reserved.unwrap_or_default();

@@ -22,7 +22,7 @@ impl Row for NodeScore {
     fn cells(&self, _now: Timestamp) -> Vec<String> {
         vec![
             self.node_name.clone(),
-            // The priority is left out, because it is the same on every node.
+            // The priority is omitted, because it is the same on every node.
             format!("{:.4}", self.constraints + self.resources),
             format!("{:.1}", self.constraints),
             format!("{:.4}", self.resources),

@@ -96,7 +96,7 @@ fn next(service: &Service) -> Option<String> {
     })
 }
 
-/// Returns why a job failed, or which nodes it left out.
+/// Returns why a job failed, or which nodes it skipped.
 fn failure(service: &Service) -> Option<String> {
     let run = service.job.as_ref()?;
     match run.phase() {

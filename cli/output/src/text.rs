@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use skein_common::Timestamp;
 
-/// Longer explanations are cut, so that each fits on one line.
+/// Longer explanations are truncated to fit on one line.
 const LONGEST_REASON: usize = 160;
 
 pub fn now() -> Timestamp {
@@ -12,7 +12,7 @@ pub fn now() -> Timestamp {
     Timestamp::from_unix_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Converts a time of the API. Times before 1970 become 1970.
+/// Converts an API timestamp. Times before 1970 are clamped to 1970.
 pub fn instant(wire: Option<&prost_types::Timestamp>) -> Option<Timestamp> {
     let wire = wire?;
     let ms = u64::try_from(wire.nanos).unwrap_or(0) / 1_000_000;
@@ -129,7 +129,7 @@ pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\t' { ' ' } else { c }).collect()
 }
 
-/// Cuts text to this number of characters, and marks the cut with an ellipsis.
+/// Truncates a string to `width` characters, and marks the truncation with an ellipsis.
 pub fn shorten(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();

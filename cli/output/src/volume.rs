@@ -9,7 +9,7 @@ use skein_proto::{
 
 use super::{Column, Row, column, json, text, wide};
 
-/// Characters of a backup's id that tables show. Commands accept them.
+/// Length of the backup ID prefix that tables show. Commands accept this prefix.
 const SHORT_ID: usize = 8;
 
 impl Row for Volume {

@@ -70,7 +70,7 @@ fn scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/' || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./@".contains(c))
         && !WORDS.contains(&text.to_lowercase().as_str());
-    // A timestamp or an image with a tag is also text, and easier to read without quotes.
+    // A timestamp or a tagged image also parses as a string, and is easier to read without quotes.
     let is_colon_safe = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./@:".contains(c))
         && !text.ends_with(':');

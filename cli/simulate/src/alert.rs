@@ -27,7 +27,7 @@ const NAME: &str = "series";
 const KEEP: Duration = Duration::from_hours(24 * 8);
 const MAX_ROWS: usize = 1_000_000;
 
-/// From when, and until when.
+/// Start and end time.
 pub type Span = (Timestamp, Timestamp);
 
 /// The result of one rule.
@@ -50,7 +50,7 @@ impl Recording {
         let sheet::Series { rows, notes } = Sheet::read_series(input, MAX_ROWS)?;
         let mut values: Vec<(Timestamp, f64)> = Vec::with_capacity(rows.len());
         for (_, at, value) in rows {
-            // Real files contain repeated and misplaced lines, which are skipped.
+            // Real files contain duplicate and out-of-order rows, which are skipped.
             if values.last().is_none_or(|(last, _)| *last < at) {
                 values.push((at, value));
             }
@@ -138,7 +138,7 @@ const fn overlaps(one: Span, other: Span) -> bool {
     one.0.unix_ms() <= other.1.unix_ms() && other.0.unix_ms() <= one.1.unix_ms()
 }
 
-/// Returns the numbers of correct firings and of found windows.
+/// Returns the number of true positives and the number of detected windows.
 fn hits(report: &Report, windows: &[Span]) -> (usize, usize) {
     let right =
         report.firings.iter().filter(|firing| windows.iter().any(|window| overlaps(**firing, *window)));

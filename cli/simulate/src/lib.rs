@@ -10,7 +10,7 @@ pub mod autoscale;
 pub mod placement;
 mod sheet;
 
-/// The content of a file, with the name that messages give it.
+/// A file's content, and the name shown in messages.
 #[derive(Debug, Clone, Copy)]
 pub struct TextFile<'a> {
     pub name: &'a str,

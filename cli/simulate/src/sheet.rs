@@ -17,7 +17,7 @@ use crate::TextFile;
 
 /// Maximum number of titles, notes and empty lines above the header.
 const MAX_TITLE_ROWS: usize = 20;
-/// Names of a last row that contains the sum of the others.
+/// Labels that mark the last row as a total.
 const TOTALS: [&str; 8] = ["", "total", "totals", "sum", "summe", "gesamt", "somme", "totale"];
 
 pub(super) struct Sheet {
@@ -180,7 +180,7 @@ impl Sheet {
         }
     }
 
-    /// Checks that surplus cells are empty, as a separator at the end of each line leaves them.
+    /// Checks that extra cells are empty, as they are when each line has a trailing separator.
     fn check_widths(&self) -> Result<(), String> {
         let first = self.rows.first().map_or(0, StringRecord::len);
         let width = if self.names.is_empty() { first } else { self.names.len() };
@@ -216,7 +216,7 @@ impl Sheet {
 }
 
 impl<'s> Row<'s> {
-    /// Returns an empty text if the column does not exist.
+    /// Returns an empty string if the column does not exist.
     pub(super) fn text(&self, column: &str) -> &'s str {
         let place = self.sheet.columns.get(column);
         place.and_then(|place| self.record.get(*place)).unwrap_or_default().trim()
@@ -226,7 +226,7 @@ impl<'s> Row<'s> {
         self.sheet.has(column)
     }
 
-    /// Parses a whole number, which may be written as 8000.0.
+    /// Parses an integer, which may be written as 8000.0.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // checked against both ends
     pub(super) fn number<T: TryFrom<u64>>(&self, column: &str) -> Result<T, String> {
         let value = self.decimal(column).filter(|value| value.fract() == 0.0 && (0.0..1e15).contains(value));
@@ -234,7 +234,7 @@ impl<'s> Row<'s> {
         value.ok_or_else(|| self.complaint(column, "a whole number"))
     }
 
-    /// Parses a decimal number and returns it times `unit`, as a whole number.
+    /// Parses a decimal number and returns it multiplied by `unit`, as an integer.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // checked against both ends
     pub(super) fn amount(&self, column: &str, unit: f64) -> Result<u64, String> {
         let value = self.decimal(column).ok_or_else(|| self.complaint(column, "a number"))?;

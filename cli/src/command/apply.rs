@@ -116,7 +116,7 @@ pub async fn deploy(
         return dry_prune(app, &stack, options).await;
     }
     let mut etags = planned(app, &stack, &missing, options).await?;
-    // A cluster without a cluster key refuses secrets, so they come before any change.
+    // A cluster without a cluster key rejects secrets, so they are sent before any other change.
     let changed = files::set_secrets(app, &stack).await?;
     files::renew_etags(app, &changed, &mut etags).await?;
     files::create_configs(app, &missing.configs).await?;

@@ -37,7 +37,7 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     let ContainerStream { started, requests, answers } = ContainerStream::open(app, &args.target, to).await?;
     let process = started.main_process.unwrap_or_default();
     if let Some(size) = raw::size().filter(|_| process.tty) {
-        // The stream shows whether it is gone.
+        // If the connection is lost, the response stream reports it.
         let _gone = requests.send(request(Input::Resize(size))).await;
     }
     exec::talk(requests, answers, process.stdin && !args.no_stdin, process.tty).await

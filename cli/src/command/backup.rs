@@ -84,7 +84,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
 
 async fn save(app: &App, file: &Path) -> Result<(), Failure> {
     let path = app.folder.join(file);
-    // Before a master is asked, because this is what most often goes wrong.
+    // Create the file before contacting a master, because this step fails most often.
     let mut partial = Partial::create(&path).map_err(|error| unwritable(file, &error))?;
     let mut parts = app.api.save_backup().await?;
     while let Some(part) = parts.message().await? {

@@ -66,7 +66,7 @@ struct EndpointRow {
     endpoint: EndpointBalance,
 }
 
-/// A port without instances gets a row too, because requests may be waiting for one.
+/// A port without instances also gets a row, because requests may be queued for it.
 fn rows(port: &PortBalance) -> Vec<EndpointRow> {
     let head = PortBalance { endpoints: Vec::new(), ..port.clone() };
     let row = |endpoint: &EndpointBalance| EndpointRow { port: head.clone(), endpoint: endpoint.clone() };
@@ -84,7 +84,7 @@ impl Row for EndpointRow {
         column("NODE"),
         wide("ADDRESS"),
         wide("ALGORITHM"),
-        // The cluster scales weights, so only their ratio has a meaning. The SHARE column shows it.
+        // The cluster scales weights, so only their ratio is meaningful. The SHARE column shows it.
         wide("WEIGHT"),
         column("SHARE"),
         column("RECEIVED"),

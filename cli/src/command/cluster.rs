@@ -426,7 +426,7 @@ mod tests {
                 [Some("m1"), Some("m1"), None],
                 "2 of 3 voters available; the cluster tolerates the failure of 0",
             ),
-            // m3 answers its API, but the other masters cannot reach it.
+            // m3 responds to API calls, but the other masters cannot reach it.
             (
                 [Some("m1"), Some("m1"), Some("")],
                 "2 of 3 voters available; the cluster tolerates the failure of 0",

@@ -134,7 +134,7 @@ async fn download(app: &App, target: &str, source: Source, to: Option<PathBuf>) 
     });
     let carried = stream.carry(empty(), pipe::Sender::from_owned_fd(writer.into())?).await;
     match (carried, unpacked.await) {
-        // The reader has ended early, and knows why.
+        // The archive reader stopped early, so its error is the cause.
         (Ok(()) | Err(Failure::Output(_)), Err(error)) => Err(Failure::Failed(error.to_string())),
         (carried, unpacked) => carried.map(|()| unpacked.unwrap_or_default()),
     }
@@ -169,7 +169,7 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
     });
     let carried = stream.carry(pipe::Receiver::from_owned_fd(reader.into())?, sink()).await;
     match (carried, packed.await) {
-        // Otherwise the container has ended the stream early, and `carried` says why.
+        // A broken pipe means that the container closed the stream early, and `carried` holds the reason.
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::Failed(error.to_string()))
         }

@@ -25,7 +25,7 @@ use tonic_types::StatusExt as _;
 use self::{pipes::Pipes, raw::RawTerminal};
 use crate::{api, app::App, completion, failure::Failure, masters::Repeat};
 
-/// Maximum number of messages that wait to be sent.
+/// Maximum number of queued outgoing messages.
 const QUEUE: usize = 4;
 /// Time limit for writing the remaining output after the command has exited.
 const SHOWN_WITHIN: Duration = Duration::from_secs(60);
@@ -97,7 +97,7 @@ pub(super) async fn talk(
     shown.unwrap_or(Ok(()))?;
     match code {
         0 => Ok(()),
-        // A failure must not become 0 when the code is cut to its last byte.
+        // A failure must not become 0 when the exit code is truncated to its low byte.
         code => Err(Failure::Command(u8::try_from(code & 0xff).unwrap_or(1).max(1))),
     }
 }

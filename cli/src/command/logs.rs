@@ -72,7 +72,7 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     app.while_read(Box::pin(Reader::new(app, &args, source, previous).run())).await
 }
 
-/// The output of a scheduled job is the output of its runs. This returns the latest one.
+/// Returns the latest run of a scheduled job, because the job's output is the output of its runs.
 async fn latest_run(app: &App, job: &Service) -> Result<Source, Failure> {
     let runs = app.api.runs(&job.id).await?;
     let Some(run) = runs.into_iter().max_by_key(order_of_runs) else {

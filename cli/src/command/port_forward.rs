@@ -69,7 +69,7 @@ impl FromStr for PortPair {
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
-    // A wrong name is reported at once, and not with the first connection.
+    // Report an unknown name immediately instead of on the first connection.
     logs::find(app, &args.target, false).await?;
     let mut listeners = Vec::new();
     for ports in &args.ports {
@@ -118,7 +118,7 @@ async fn serve(app: &App, target: &str, listener: TcpListener, local: SocketAddr
 }
 
 async fn forward(app: &App, target: &str, mut stream: TcpStream, port: u16) -> Result<(), Failure> {
-    // Programs that send small messages wait for each answer.
+    // Disable Nagle's algorithm, because clients that send small messages wait for each response.
     let _ = stream.set_nodelay(true);
     let opened = ContainerStream::open(app, target, ConnectTo::Port(port.into())).await?;
     let (from, to) = stream.split();

@@ -108,7 +108,7 @@ pub async fn typed(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec
         app.terminal.say(&format!("{what} (input is hidden; finish with Enter and Ctrl-D):"));
     }
     let (folder, path) = (app.folder.clone(), file.to_owned());
-    // On another thread, so that Ctrl-C can end the command.
+    // Read on another thread, so that Ctrl-C can interrupt the command.
     let reading = tokio::task::spawn_blocking(move || files::read_argument(&folder, &path, limit));
     let content = reading.await.map_err(|error| wrong(&error))?.map_err(|error| wrong(&error))?;
     Ok(if hidden.is_some() { hidden::without_last_newline(content) } else { content })

@@ -34,7 +34,7 @@ const CONTEXT: &str = "local";
 const PORT: u16 = 7070;
 /// Exists as soon as the agent has joined a cluster.
 const MEMBERSHIP: &str = "agent/membership";
-/// Exists as soon as this machine was told to join a cluster.
+/// Exists once this machine has been configured to join a cluster.
 const JOINING: &str = "joining";
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Allows time for a master to transfer leadership and for an agent to drain requests.
@@ -96,10 +96,10 @@ impl Daemon<'_> {
     /// Returns the process if it is still running.
     fn running(&self) -> Option<Pid> {
         let pid: i32 = fs::read_to_string(self.pid_file()).ok()?.trim().parse().ok()?;
-        // After a restart of the machine another program may have the number.
+        // After a reboot, another process may have the same PID.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (program, state) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        // Z: it has ended, and this command is its parent.
+        // Z means zombie: the process has exited, and this command is its parent.
         let is_ours = self.program == program && !state.starts_with('Z');
         Pid::from_raw(pid).filter(|_| is_ours)
     }
@@ -110,7 +110,7 @@ impl Daemon<'_> {
         let log = OpenOptions::new().create(true).append(true).open(self.log_file());
         let log = log.map_err(|error| failed(&error))?;
         let errors: File = log.try_clone().map_err(|error| failed(&error))?;
-        // In a group of its own, so that Ctrl-C in this terminal does not end it.
+        // Use a separate process group, so that Ctrl-C in this terminal does not stop the daemon.
         let started = Command::new(&path)
             .args(arguments)
             .stdin(Stdio::null())
@@ -250,14 +250,14 @@ pub async fn up(
         fs::write(folder.join(JOINING), "").map_err(|error| in_folder(&folder, &error))?;
     }
     let is_fixed = match role {
-        // The agent looks for its own master where it joined it.
+        // The agent connects to the local master at the address that it used to join.
         Role::Master => master.running().is_some() || folder.join(MEMBERSHIP).exists(),
-        // An agent tells the masters its address whenever it starts.
+        // An agent reports its address to the masters on every start.
         Role::Node => agent.running().is_some(),
     };
     let address = own_address(args, &folder, is_fixed)?;
     if !is_fixed {
-        // A first try that failed may have left an agent with another address.
+        // A failed first attempt may have left an agent running with another address.
         agent.stop().await?;
     }
     if role == Role::Master && master.running().is_none() {

@@ -8,7 +8,7 @@ use super::{
     labels, short,
 };
 
-/// Permissions of a config or secret that Docker uses if the file sets none.
+/// Docker's default permissions for a config or secret.
 const READABLE: u64 = 0o444;
 
 pub(super) fn keys(stack: &str, spec: &Json, configs: &Configs<'_>, shared: &mut Shared) -> Section {
@@ -157,7 +157,7 @@ fn health_check(check: &Json) -> Json {
     keys.into()
 }
 
-/// Docker has lines of `/etc/hosts`: an address, then its names.
+/// Docker stores `/etc/hosts` lines: an address followed by its names.
 fn hosts(lines: &Json) -> Json {
     let lines = texts(lines).filter_map(|line| line.split_once(' '));
     lines.flat_map(|(address, names)| names.split(' ').map(move |name| format!("{name}:{address}"))).collect()
@@ -172,7 +172,7 @@ fn logging(driver: &Json) -> Json {
 
 /// The service's network aliases, excluding its own name.
 fn aliases(key: &str, template: &Json, spec: &Json) -> Json {
-    // An earlier form of the API has the networks beside the template.
+    // Older API versions put the networks next to the task template instead of inside it.
     let networks = if template["Networks"].is_array() { &template["Networks"] } else { &spec["Networks"] };
     let mut names: Vec<&str> = items(networks).iter().flat_map(|one| texts(&one["Aliases"])).collect();
     names.retain(|name| *name != key);

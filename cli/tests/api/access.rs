@@ -90,7 +90,7 @@ async fn other_connections_say_what_is_wrong() {
         assert_eq!(ended.code, 1, "{line}: {}", ended.err);
         assert!(ended.err.contains(said), "{line}: {}", ended.err);
     }
-    // The login belongs to another cluster, or the master encrypts nothing. Neither receives the token.
+    // The login belongs to another cluster, or the master does not use TLS. Neither master receives the token.
     let token = TokenText::generate(Purpose::Login, Digest([7; 32]));
     for (master, said) in [(&a, "belongs to a different cluster"), (&plain, "does not encrypt")] {
         let ended =
@@ -109,7 +109,7 @@ async fn the_socket_of_a_master_needs_no_login() {
     assert_eq!((ended.code, ended.out.as_str()), (0, "you have full access\n"), "{}", ended.err);
 }
 
-/// Root reaches the master of this machine without a login, but not the others. They are not reported as failed.
+/// Root can reach the local master without a login, but not the other masters. They are not reported as failed.
 #[tokio::test]
 async fn masters_that_need_a_login_do_not_count_as_failed() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());

@@ -94,7 +94,7 @@ async fn run(folder: &Path, address: &str, line: &str) -> Ended {
     skein_in(folder, &[address], line, std::future::pending()).await
 }
 
-/// Names and contents of the files in a folder.
+/// Returns the names and contents of the files in a directory.
 fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry"));
     let file = |entry: fs::DirEntry| {

@@ -68,7 +68,7 @@ async fn a_local_port_leads_to_a_container() {
     }
     let mut refused = TcpStream::connect(&addresses[1]).await.unwrap();
     assert_eq!(refused.read(&mut [0]).await.unwrap_or(0), 0);
-    // The connection ends before its error is printed.
+    // The connection closes before its error is printed.
     let errors = BufReader::new(process.stderr.take().unwrap()).lines().map(Result::unwrap);
     let until_refused = |said: &String| !said.contains("port 1: connection refused");
     let said = spawn_blocking(move || errors.take_while(until_refused).collect::<Vec<_>>()).await.unwrap();

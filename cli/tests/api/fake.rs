@@ -1,6 +1,7 @@
-//! A fake master with scripted answers, over real gRPC on its own port.
+//! A fake master with scripted responses, served over real gRPC on its own port.
 //!
-//! Invariant: every request is recorded before it is answered. Methods without an answer return UNIMPLEMENTED.
+//! Invariant: every request is recorded before the response is sent. Methods without a scripted response return
+//! UNIMPLEMENTED.
 
 pub mod access;
 mod cluster;
@@ -70,13 +71,13 @@ pub struct World {
     /// Scripts for the next watches of instances. Without a script, a watch sends the instances and stays open.
     pub instance_watches: VecDeque<Vec<Result<v1::WatchInstancesResponse, Status>>>,
     pub logs: VecDeque<Vec<Result<v1::StreamLogsResponse, Status>>>,
-    /// The generation in the answer to a scale request, if it differs from that of the service.
+    /// The generation in the response to a scale request, if it differs from the service's generation.
     pub scaled_generation: Option<u64>,
     pub event_watches: VecDeque<Vec<Result<v1::WatchEventsResponse, Status>>>,
     pub users: Vec<v1::User>,
     /// Secrets by name, with their content.
     pub secrets: BTreeMap<String, (v1::Secret, Vec<u8>)>,
-    /// The parts in which a backup is sent. After an empty one the stream stays open.
+    /// The chunks of a streamed backup. After an empty chunk the stream stays open.
     pub backup: Vec<Vec<u8>>,
     pub backups: v1::ListBackupsResponse,
     pub recovery: v1::GetRecoveryResponse,
@@ -110,7 +111,7 @@ pub async fn serve(name: &str, world: &Arc<Mutex<World>>) -> String {
     address
 }
 
-/// Serves on a socket in a folder, and returns the address.
+/// Serves on a Unix socket in `folder`, and returns the address.
 pub fn serve_socket(name: &str, world: &Arc<Mutex<World>>, folder: &Path) -> String {
     let path = folder.join(format!("{name}.sock"));
     let listener = UnixListener::bind(&path).expect("a free path");
@@ -141,7 +142,7 @@ pub fn status(code: Code, reason: &str, message: &str) -> Status {
     Status::with_error_details(code, message, details)
 }
 
-/// Returns the status with which masters report that an object does not exist.
+/// Returns the status that masters use to report a missing object.
 pub fn not_found(kind: &str, id: &str) -> Status {
     let object = [("kind", kind), ("id", id)].map(|(key, value)| (key.to_owned(), value.to_owned()));
     let details = ErrorDetails::with_error_info("NOT_FOUND", "skein.io", HashMap::from(object));
@@ -184,7 +185,7 @@ impl World {
     }
 }
 
-/// Sends the messages of a script. The stream then ends if the last one is an error, and otherwise stays open.
+/// Sends the scripted messages. The stream then closes if the last one is an error, and otherwise stays open.
 fn words<T: Send + 'static>(script: Vec<Result<T, Status>>) -> Words<T> {
     let stays = script.last().is_none_or(Result::is_ok);
     let (sender, receiver) = mpsc::channel(script.len() + 1);

@@ -1,4 +1,4 @@
-//! Tests the messages about wrong names, wrong files, and clusters that are not ready.
+//! Tests the messages for unknown names, invalid files, and clusters that are not ready.
 
 use std::collections::VecDeque;
 
@@ -84,7 +84,7 @@ async fn a_master_without_a_cluster_says_so_at_once() {
     assert!(ended.err.contains("does not belong to a cluster yet"), "{}", ended.err);
     assert!(ended.err.contains("--initial-masters m1=HOST:PORT"), "{}", ended.err);
     assert!(ended.err.contains("cluster add-master m1 --api-address"), "{}", ended.err);
-    // A master that belongs to a cluster may still answer.
+    // A master that belongs to a cluster may still respond.
     world.lock().unwrap().status.waits_to_be_added = false;
     let ended = skein(&[&a], "service ls --timeout 1s").await;
     assert!(ended.err.contains("no leader is known"), "{}", ended.err);

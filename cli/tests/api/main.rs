@@ -1,4 +1,4 @@
-//! Runs the program `skein` against fake masters, and checks the requests, the output and the exit codes.
+//! Runs the `skein` binary against fake masters, and checks the requests, the output and the exit codes.
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
 
@@ -55,7 +55,7 @@ async fn skein_in(folder: &Path, masters: &[&str], line: &str, interrupt: impl F
     skein_with(BTreeMap::new(), folder, masters, line, interrupt).await
 }
 
-/// Runs `skein` with only these environment variables, and presses Ctrl-C when `interrupt` ends.
+/// Runs `skein` with only these environment variables, and sends Ctrl-C when `interrupt` completes.
 async fn skein_with(
     environment: BTreeMap<String, String>,
     folder: &Path,

@@ -1,5 +1,4 @@
-//! Tests the program as a process: its standard output may be a pipe whose reader goes away, and shells ask it for
-//! completions.
+//! Tests process-level behavior: a closed standard output pipe, and shell completion requests.
 
 use std::{
     io,
@@ -91,7 +90,7 @@ async fn shells_complete_names() {
         let (code, out, said) = run(format!("-- skein --master {a} {words}"), true, variables).await;
         assert_eq!((code, out.as_str(), said.as_str()), (0, candidates, ""), "{words}");
     }
-    // If the cluster does not answer, there are no names, and no error message disturbs the shell.
+    // If the cluster is unreachable, no names are offered and no error message reaches the shell.
     let (code, out, said) =
         run("-- skein --master 127.0.0.1:1 service ps sh".to_owned(), true, variables).await;
     assert_eq!((code, out.as_str(), said.as_str()), (0, "", ""));

@@ -1,4 +1,4 @@
-//! Tests retries and messages when masters die, have no leader, or cannot tell the outcome of a request.
+//! Tests retries and messages when masters crash, have no leader, or cannot determine the outcome of a request.
 
 use std::{collections::VecDeque, path::Path};
 

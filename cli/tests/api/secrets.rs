@@ -31,7 +31,7 @@ impl SecretService for Fake {
             };
         }
         let secret = Some(secret.clone());
-        // The services that use the secret have changed, too.
+        // The services that use the secret have also changed.
         for service in world.services.values_mut().filter(|_| changed) {
             "after the secret".clone_into(&mut service.etag);
         }

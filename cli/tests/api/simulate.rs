@@ -1,4 +1,4 @@
-//! Tests `skein simulate` from its files to its output. It needs no master.
+//! Tests `skein simulate` from its input files to its output, without a master.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn folder_with(files: &[(&str, &[u8])]) -> TempDir {
     folder
 }
 
-/// `@` stands for the folder, in the arguments and in messages.
+/// `@` stands for the directory, in the arguments and in messages.
 async fn simulate(folder: &TempDir, arguments: &str) -> Ended {
     let folder = format!("{}/", folder.path().display());
     let ended = skein(&["unused"], &format!("simulate {}", arguments.replace('@', &folder))).await;

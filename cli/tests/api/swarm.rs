@@ -1,4 +1,4 @@
-//! Tests commands and options that users of Docker Swarm are used to.
+//! Tests commands and options that are familiar to Docker Swarm users.
 
 use std::path::Path;
 

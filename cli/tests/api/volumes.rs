@@ -1,4 +1,4 @@
-//! Tests that `skein volume` shows what the masters tell, and ends as they say.
+//! Tests that the output and exit code of `skein volume` reflect the masters' responses.
 
 use skein_proto::v1::{
     self, copy_volume_response::News as CopyNews, create_volume_backup_response::News,
@@ -67,7 +67,7 @@ impl VolumeService for Fake {
         Ok(Response::new(v1::RemoveVolumeResponse {}))
     }
 
-    /// The content is not deleted if the volume was used. A copy with the name `lost` does not end.
+    /// The content is not deleted if the volume was used. A copy named `lost` never reports completion.
     async fn copy_volume(&self, request: Request<v1::CopyVolumeRequest>) -> Answer<Self::CopyVolumeStream> {
         let v1::CopyVolumeRequest { node, name, to_node, new_name, while_used } = request.into_inner();
         drop(self.call("copy_volume", format!("{name} {node} {new_name} {to_node} {while_used}"))?);
@@ -112,7 +112,7 @@ impl VolumeService for Fake {
         Ok(Response::new(v1::ListVolumeBackupsResponse { backups: vec![backup(1), backup(0)] }))
     }
 
-    /// Without a node, the masters do not tell the end.
+    /// Without a node, the masters never report completion.
     async fn restore_volume_backup(
         &self,
         request: Request<v1::RestoreVolumeBackupRequest>,

@@ -1,4 +1,4 @@
-//! Tests waiting for the desired state: resumed watches, progress messages, and leaving early.
+//! Tests waiting for the desired state: resumed watches, progress messages, and exiting early.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -53,7 +53,7 @@ async fn a_slow_master_is_not_asked_again_for_every_change() {
         script.push(Ok(changed(CHANGES + 1, instance("web", 1, Phase::Ready))));
         let mut world = world.lock().unwrap();
         world.instance_watches = VecDeque::from([script]);
-        // Longer than the pause in which the command collects changes.
+        // Longer than the interval in which the command batches changes.
         world.read_time = Duration::from_millis(150);
     }
     let ended = skein(&[&a], "service scale web=1").await;

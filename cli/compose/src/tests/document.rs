@@ -61,7 +61,7 @@ fn files_for_those_who_come_from_swarm_are_right() {
 #[test]
 fn every_block_of_the_document_is_read() {
     let blocks = blocks(DOCUMENT);
-    // A backup has a schedule, too.
+    // A backup also has a schedule.
     let is_job = |block: &str| block.contains("schedule:") && !block.contains("backup:");
     assert!(blocks.len() > 8, "{} blocks", blocks.len());
     for block in blocks {
@@ -75,7 +75,7 @@ fn every_block_of_the_document_is_read() {
     }
 }
 
-/// Returns the tables of the page: keys that are read, ignored and refused.
+/// Returns the page's tables of supported, ignored and rejected keys.
 fn tables() -> String {
     let mut read = "## Keys that are read\n\n| Part of the file | Keys |\n|---|---|\n".to_owned();
     let mut ignored = "## Keys that are ignored\n\n| Key | Reason |\n|---|---|\n".to_owned();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Each error of a service, with its place. The keys of the service start at line 4, column 5.
+/// Service-level errors and their positions. The service's keys start at line 4, column 5.
 const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ("imgae: x", "4:5: services.web.imgae: unknown key; did you mean image?"),
     ("comand: x", "4:5: services.web.comand: unknown key; did you mean command?"),
@@ -164,7 +164,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
 ];
 
-/// Each error of a file, with its place.
+/// File-level errors and their positions.
 const ERRORS_OF_A_FILE: &[(&str, &str)] = &[
     ("service:\n  web: {image: x}", "1:1: service: unknown key; did you mean services?"),
     ("services:\n  web:\n    command: x\n", "2:3: services.web: image is required"),

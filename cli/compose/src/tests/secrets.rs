@@ -117,7 +117,7 @@ fn wrong_declarations_are_named() {
             "3:6: secrets.a: a/b: \"a/b\" is not a valid name: use at most 64 letters, digits, `_`, `.` or `-`, starting with a letter or digit",
         ),
     ] {
-        // A wrong declaration causes no second error where the secret is mounted.
+        // An invalid declaration does not cause a second error where the secret is mounted.
         let text = format!("services: {{ web: {{ image: x, secrets: [a] }} }}\nsecrets:\n  a: {body}\n");
         assert_eq!(findings(&text), expected, "{body}");
     }

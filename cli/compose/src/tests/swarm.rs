@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Returns the findings for a service, with further sections of the file after it.
+/// Returns the diagnostics for a service followed by additional top-level sections.
 fn found(body: &str, sections: &str) -> String {
     findings(&format!("{}{sections}\n", web(body)))
 }

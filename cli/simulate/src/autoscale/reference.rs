@@ -13,7 +13,7 @@ use super::{
 };
 
 const DAY_MINUTES: usize = 1_440;
-/// Number of steps for the trend, and for which a lower number must have been desired before shrinking.
+/// Number of steps in the trend window and in the scale-down stabilization window.
 const STABLE: usize = 5;
 const TOLERANCE: f64 = 0.1;
 /// Upper limit for the growth factor taken from yesterday.
@@ -37,7 +37,7 @@ impl Reference {
         }
     }
 
-    /// Returns the expected peak demand until an instance that is requested in this step can serve.
+    /// Returns the expected peak demand between this step and the time when an instance requested now is ready.
     fn expects(self, demand: &[f64], step: usize, horizon: usize, day: usize) -> f64 {
         let now = demand[step];
         let most = |from: usize| {
@@ -103,7 +103,7 @@ pub fn run(reference: Reference, setting: &Setting<'_>, series: &Series) -> Repo
     tally.into_report(series.demand.len())
 }
 
-/// The number of steps is small enough to be exact.
+/// Step counts are small enough to convert exactly.
 #[allow(clippy::cast_precision_loss)]
 fn float(number: usize) -> f64 {
     number as f64

@@ -18,7 +18,7 @@ use super::series::Series;
 #[derive(Debug, Clone, Copy)]
 pub struct Setting<'a> {
     pub policy: &'a AutoscalePolicy,
-    /// Intended demand per minute for one instance.
+    /// Target demand per minute for one instance.
     target: f64,
     capacity: f64,
     delay: Duration,
@@ -73,7 +73,7 @@ impl<'a> Setting<'a> {
         }
     }
 
-    /// Returns the intended demand per minute for one instance.
+    /// Returns the target demand per minute for one instance.
     pub const fn target(&self) -> f64 {
         self.target
     }
@@ -110,7 +110,7 @@ impl<'a> Setting<'a> {
     }
 }
 
-/// Sums up the demand and the capacity of each step.
+/// Accumulates demand and capacity over all steps.
 #[derive(Debug, Default)]
 pub struct Tally {
     unserved: f64,
@@ -148,7 +148,7 @@ fn float(number: u64) -> f64 {
     number as f64
 }
 
-/// Instances that serve, and those that are starting.
+/// The serving and starting instances.
 struct Fleet {
     ready: u32,
     /// In the order in which they become ready.

@@ -116,7 +116,7 @@ impl Replay {
                         "the number of placed instances exceeds the limit of {MAX_INSTANCES}"
                     ));
                 }
-                // Instances never end, so equal ones cannot be placed either.
+                // Instances never exit during a replay, so identical ones will not fit either.
                 if new == 0 {
                     break;
                 }

@@ -24,7 +24,7 @@ const MAX_ROWS: usize = 20_000_000;
 const GPU: &str = "gpu";
 const MIB: u64 = 1 << 20;
 const GIB: f64 = 1_073_741_824.0;
-/// Memory of nodes in traces without memory: more than any instance requests.
+/// Node memory for traces that omit it: more than any instance requests.
 const UNLIMITED: u64 = 1 << 50;
 
 pub struct Trace {
@@ -56,7 +56,7 @@ pub struct TraceInstances {
 
 impl Trace {
     /// # Errors
-    /// When a file is not a table of a known form.
+    /// When a file is not a table in a known format.
     pub fn read(nodes: TextFile<'_>, instances: TextFile<'_>) -> Result<Self, String> {
         let is_known = |forms: &[&[&str]], names: &[String]| {
             forms.iter().any(|form| form.iter().all(|name| names.iter().any(|known| known == name)))

@@ -32,7 +32,7 @@ impl Notation {
         match (point, comma) {
             (true, true) if !is_same && (has_comma || !has_commas) => None,
             (false, true) => Some(Self::Comma),
-            // If a column contains both notations, its numbers with a decimal comma are refused one by one.
+            // If a column mixes both notations, each number with a decimal comma is rejected individually.
             _ => Some(Self::Point),
         }
     }
@@ -62,14 +62,14 @@ impl Notation {
         let is_number = text.starts_with(|c: char| c.is_ascii_digit() || c == '.')
             && text.chars().all(|c| c.is_ascii_digit() || "eE+-.".contains(c))
             && text.chars().any(|c| c.is_ascii_digit());
-        // The whole part may be followed by an exponent: 1e3.
+        // The integer part may be followed by an exponent: 1e3.
         let text = if fraction.is_empty() { groups.concat() } else { text };
         let value: f64 = text.parse().ok().filter(|_| is_number && is_grouped)?;
         value.is_finite().then_some(sign * value)
     }
 }
 
-/// Numbers from here on are years, not days.
+/// Numbers at or above this value are years, not days.
 const FIRST_YEAR: u32 = 1000;
 const MONTHS: u32 = 12;
 

@@ -108,7 +108,7 @@ pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failur
         let is_used = stack.services.iter().any(|service| service.spec.names_secret(&spec.name));
         let answer = app.api.set_secret(&spec.name, spec.labels.clone(), spec.content.to_vec()).await;
         let (secret, is_new) = match answer {
-            // The stack works without it.
+            // No service uses this secret, so the stack works without it.
             Err(failure) if !is_used && lacks_them(&failure) => {
                 app.terminal.say(&format!("warning: secret {} was not created: {failure}", spec.name));
                 continue;
@@ -194,7 +194,7 @@ pub async fn prune(
     Ok(())
 }
 
-/// Returns what the cluster listed, or nothing if it has no configs or secrets at all.
+/// Returns the listed objects, or an empty list if the cluster does not support this kind of object.
 fn known<T>(listed: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
     match listed {
         Err(failure) if lacks_them(&failure) => Ok(Vec::new()),

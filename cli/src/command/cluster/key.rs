@@ -9,7 +9,7 @@ use skein_proto::v1::ReplaceClusterKeyResponse;
 
 use crate::{app::App, command::secret::typed, failure::Failure};
 
-/// Characters of a pin that identify a key.
+/// Length of the pin prefix that identifies a key.
 const SHORT: usize = 12;
 /// Longer than any unlock key.
 const MAX_KEY_BYTES: u64 = 4096;

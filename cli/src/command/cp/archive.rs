@@ -37,7 +37,7 @@ fn add(archive: &mut Builder<impl Write>, from: &Path, name: &Path) -> io::Resul
         return Ok(found.len());
     }
     if !found.is_dir() {
-        // Sockets and devices make no sense elsewhere.
+        // Sockets and devices are meaningless on another machine.
         return Ok(0);
     }
     if name != Path::new("") {
@@ -56,7 +56,7 @@ fn add(archive: &mut Builder<impl Write>, from: &Path, name: &Path) -> io::Resul
 pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result<u64> {
     let mut archive = Archive::new(from);
     let (mut root, mut size) = (None, 0);
-    // Folders get their permissions last: files could not be put into a folder that is read-only.
+    // Directory permissions are set last, because files cannot be created in a read-only directory.
     let mut folders = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
@@ -68,7 +68,7 @@ pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result
         let path = root.place(&path)?;
         match entry.header().entry_type() {
             EntryType::Directory => {
-                // The folder that contains the destination must exist.
+                // The destination's parent directory must exist.
                 match fs::create_dir(&path) {
                     Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
                     made => made.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?,
@@ -79,7 +79,7 @@ pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result
             }
             EntryType::Link => {
                 let linked = entry.link_name()?.ok_or(io::ErrorKind::InvalidData)?;
-                // A link there would be followed.
+                // An existing symlink at this path would be followed.
                 if path.is_symlink() {
                     fs::remove_file(&path)?;
                 }
@@ -167,7 +167,7 @@ mod tests {
         let mut packed = Vec::new();
         assert_eq!(pack(&mut packed, &from, Path::new("site")).unwrap(), 7);
 
-        // The name is new, then the folder exists, then only the content is copied.
+        // Three cases: a new destination, an existing directory, and copying only the contents.
         for (is_content, expected) in [(false, to.clone()), (false, to.join("site")), (true, to.clone())] {
             assert_eq!(unpack(packed.as_slice(), &to, is_content).unwrap(), 7);
             assert_eq!(read(expected.join("css/a.css")), "blue");

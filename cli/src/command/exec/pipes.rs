@@ -95,7 +95,7 @@ impl Writer {
     }
 
     async fn finish(&mut self) -> io::Result<()> {
-        // Dropping the last sender makes the thread write what is queued and then end.
+        // Dropping the last sender makes the thread flush its queue and exit.
         self.pieces = mpsc::channel(1).0;
         self.result().await
     }

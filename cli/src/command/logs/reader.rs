@@ -45,9 +45,9 @@ pub struct Reader<'a> {
     floors: Vec<Floor>,
     /// Instances whose output could not be read, by name, with the reason.
     failed: BTreeMap<String, String>,
-    /// Reasons that have been shown.
+    /// Errors that have already been shown.
     said: BTreeSet<String>,
-    /// Ids of instances to try again.
+    /// IDs of unreachable instances to retry.
     away: BTreeSet<String>,
     ask_again: Instant,
     /// Ids of new instances that have a stream.

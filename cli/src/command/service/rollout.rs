@@ -138,7 +138,7 @@ fn spec(spec: Option<&ServiceSpec>) -> Value {
     spec.map(|spec| json::with_field_names("ServiceSpec", spec)).unwrap_or_default()
 }
 
-/// A kept generation and its changes.
+/// A retained generation and its changes.
 struct Entry {
     kept: ServiceGeneration,
     is_present: bool,

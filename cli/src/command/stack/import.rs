@@ -89,7 +89,7 @@ fn objects_in(text: &str) -> Result<Vec<Json>, String> {
 
 fn write(app: &App, folder: &Path, stack: &SwarmStack) -> Result<(), Failure> {
     let name = if stack.name.is_empty() { WITHOUT_STACK } else { &stack.name };
-    // The name may be any text, because it comes from a label.
+    // The name comes from a label, so it can contain any character.
     let file = folder.join(format!("{}.yaml", name.replace(['/', '\0'], "_")));
     let written = OpenOptions::new().write(true).create_new(true).open(app.folder.join(&file));
     let written = written.and_then(|mut out| out.write_all(yaml::render(&stack.document).as_bytes()));

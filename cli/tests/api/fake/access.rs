@@ -1,4 +1,4 @@
-//! Users, tokens and secrets of the fake masters. A call without a token is refused unless it came through a socket.
+//! Users, tokens and secrets of the fake masters. A call without a token is rejected unless it came through a socket.
 
 use std::sync::OnceLock;
 
@@ -86,7 +86,7 @@ impl AccessService for Fake {
         if known { Ok(Response::new(v1::DeleteUserResponse {})) } else { Err(not_found("user", &name)) }
     }
 
-    /// The token names its kind and user, so that tests can compare whole lines.
+    /// The token contains its kind and user, so that tests can compare whole lines.
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,

@@ -10,8 +10,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::{Answer, Fake, Words, status};
 
 impl Fake {
-    /// `web` answers, `flood` writes more than a pipe can buffer, `gone` loses the connection, and other instances do
-    /// not run.
+    /// `web` responds, `flood` writes more than a pipe can buffer, `gone` drops the connection, and other instances are
+    /// not running.
     pub async fn answer_exec(
         &self,
         request: Request<Streaming<v1::ExecRequest>>,
@@ -44,7 +44,8 @@ impl Fake {
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
-    /// Ports and main processes return what they get, except port 1, which is closed. A path returns the archive that was written to it.
+    /// Ports and main processes echo their input, except port 1, which is closed. A path returns the archive that was
+    /// written to it.
     async fn connect(
         &self,
         to: ConnectTo,
