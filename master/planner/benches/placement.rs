@@ -77,11 +77,11 @@ fn label(name: &str) -> TopologyKey {
 struct Outcome {
     placed: Vec<NodeId>,
     total: Duration,
-    /// For each group, the time per instance.
+    /// Time per instance, for each group.
     each: Vec<Duration>,
 }
 
-/// Places every spec as a group of its own, all in one pass.
+/// Places each spec as a separate group, all in one pass.
 fn place(state: &ClusterState, specs: &[ServiceSpec]) -> Outcome {
     let mut scheduler = Scheduler::new(state);
     let mut outcome = Outcome { placed: Vec::new(), total: Duration::ZERO, each: Vec::new() };
@@ -121,7 +121,7 @@ fn many(count: u32, make: impl Fn(u32) -> ServiceSpec) -> Vec<ServiceSpec> {
     (0..count).map(make).collect()
 }
 
-/// Every node is full of less important instances, so each new instance has to preempt one.
+/// Every node is full of lower-priority instances, so each new instance has to preempt one.
 fn preemption() {
     let mut state = nodes(5_000);
     let mut low = spec("low", 5_000, 40_000);

@@ -66,7 +66,7 @@ fn ends(cluster: &mut Cluster, id: InstanceId, phase: Phase) -> Scope {
     Scope::of(&cluster.accept(CommandKind::Observe { reports: vec![report] }).changes)
 }
 
-/// 100,000 instances run, and 1,000 instances of 100 services find no node.
+/// 100,000 instances are running, and 1,000 instances of 100 services do not fit on any node.
 fn passes() {
     let mut cluster = cluster();
     let services: Vec<_> = (0..200)
@@ -92,7 +92,7 @@ fn join() -> CommandKind {
     CommandKind::RegisterNode { id, description: node("new").into(), incarnation: 1, replaces: None }
 }
 
-/// Every node is full of less important instances. Measures planning and applying until all new instances are placed.
+/// Every node is full of lower-priority instances. Measures planning and applying until all new instances are placed.
 fn preemption() {
     const WANTED: u32 = 4_000;
     let mut cluster = cluster();

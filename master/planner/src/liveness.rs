@@ -33,17 +33,17 @@ use skein_master_state::{command::LivenessChange, state::ClusterState};
 pub struct LivenessConfig {
     /// Interval between two heartbeats of a node; longer in large clusters.
     pub heartbeat: Duration,
-    /// Most heartbeats per second that the leader should receive. Larger clusters use a longer interval.
+    /// Maximum number of heartbeats per second that the leader should receive. Larger clusters use a longer interval.
     pub beats_per_second: u32,
     /// Heartbeats that may be missed before a node is Unknown.
     pub missed: u32,
-    /// Silence after which a node is Down; at least one heartbeat more than Unknown takes.
+    /// Time without a heartbeat after which a node is Down; at least one heartbeat interval longer than for Unknown.
     pub down_after: Duration,
-    /// Silence that a new leader tolerates from nodes that were Ready.
+    /// Grace period that a new leader grants to nodes that were Ready.
     pub grace: Duration,
-    /// The brake holds when more than this many nodes …
+    /// The brake engages when more than this many nodes …
     pub brake_nodes: u32,
-    /// … and more than this share of all that were alive …
+    /// … and more than this percentage of the live nodes …
     pub brake_percent: u32,
     /// … become unresponsive within this time.
     pub brake_window: Duration,
@@ -81,7 +81,7 @@ impl LivenessConfig {
         self.down_after.max(self.unknown_after(nodes).saturating_add(self.heartbeat(nodes)))
     }
 
-    /// How many nodes may fall silent together and still be considered dead.
+    /// How many nodes may become unresponsive together and still be considered dead.
     fn believable(&self, alive: usize) -> usize {
         let share = alive.saturating_mul(usize::try_from(self.brake_percent).unwrap_or(100)) / 100;
         share.max(usize::try_from(self.brake_nodes).unwrap_or(usize::MAX))
@@ -95,34 +95,34 @@ struct Watched {
     unknown_at: Duration,
     /// The node is Down from this time on.
     down_at: Duration,
-    /// FailureDetector of the node in the state, when this leader last looked.
+    /// The node's liveness in the state at the last evaluation.
     believed: Liveness,
 }
 
-/// The failure detector; a new one in every term.
+/// The failure detector. Each leader term starts with a new one.
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     config: LivenessConfig,
     nodes: BTreeMap<NodeId, Watched>,
     held: BTreeSet<NodeId>,
-    /// Nodes whose agent is connected but whose container engine does not answer. They count as silent, with a reason
-    /// of their own.
+    /// Nodes whose agent is connected but whose container engine is unresponsive. They are treated as missing
+    /// heartbeats, with a distinct reason.
     silent_engines: BTreeSet<NodeId>,
 }
 
-/// What the leader concludes now.
+/// The result of evaluating the liveness of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Judgement {
-    /// Only what differs from the state.
+    /// Only verdicts that differ from the state.
     pub verdicts: Vec<LivenessChange>,
-    /// When the judgement may change through time alone.
+    /// When the result may change even if nothing else happens.
     pub wake_at: Option<Duration>,
     /// Nodes the brake holds at Unknown.
     pub held: Vec<NodeId>,
 }
 
 impl Judgement {
-    /// Whether the brake holds.
+    /// Whether the brake is engaged.
     #[must_use]
     pub fn braked(&self) -> bool {
         !self.held.is_empty()
@@ -150,7 +150,7 @@ impl FailureDetector {
         Self { config, nodes, held: BTreeSet::new(), silent_engines: BTreeSet::new() }
     }
 
-    /// A heartbeat, a Hello, or any other message of the node arrived.
+    /// Records a heartbeat, a Hello, or any other message from the node.
     pub fn heard(&mut self, node: NodeId, now: Duration) {
         let count = self.nodes.len();
         let watched = Watched {
@@ -193,7 +193,7 @@ impl FailureDetector {
         self.held.retain(|id| state.node(*id).is_some());
         let joined: Vec<_> = state.nodes().map(|n| n.id).filter(|id| !self.nodes.contains_key(id)).collect();
         joined.into_iter().for_each(|id| self.heard(id, now));
-        // A node that sent a Hello counts as heard, even if its session failed or has not begun.
+        // A Hello counts as a heartbeat, even if the node's session failed or has not started.
         let registered = self.nodes.iter().filter(|(id, watched)| {
             let is_ready = state.node(**id).is_some_and(|node| node.liveness == Liveness::Ready);
             is_ready && watched.believed != Liveness::Ready && watched.unknown_at <= now
@@ -205,25 +205,25 @@ impl FailureDetector {
         }
     }
 
-    /// Holds nodes that fall silent together, and releases them when only few are left.
+    /// Holds nodes that become unresponsive together, and releases them when only a few remain.
     fn brake(&mut self, state: &ClusterState, now: Duration) {
         let given_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.liveness == Liveness::Down);
         let silent: Vec<_> = self.nodes.iter().filter(|(_, watched)| watched.unknown_at <= now).collect();
         let lately = |watched: &Watched| now.saturating_sub(watched.unknown_at) < self.config.brake_window;
-        // A node that was Down before this leader began has not just fallen silent.
+        // A node that was already Down when this leader took over is not a recent failure.
         let fresh: BTreeSet<NodeId> = silent
             .iter()
             .filter(|(_, watched)| lately(watched) && watched.unknown_at < watched.down_at)
             .map(|(id, _)| **id)
             .collect();
-        // Nodes that have been Down for long are not counted among those that can fail now.
+        // Nodes that have been Down for a long time do not count as nodes that can fail now.
         let dead = silent.iter().filter(|(id, _)| given_up(id) && !fresh.contains(*id)).count();
         let alive = self.nodes.len() - dead;
         let believable = self.config.believable(alive);
         let due = silent.iter().filter(|(id, watched)| watched.down_at <= now && !given_up(id));
         let due: BTreeSet<NodeId> = due.map(|(id, _)| **id).collect();
         let together = fresh.union(&self.held).count();
-        // Without a node that is heard, there is also no node to move instances to.
+        // If no node is responsive, there is nowhere to move instances to anyway.
         if together > believable || silent.len() == self.nodes.len() {
             self.held.extend(due);
         } else {
@@ -241,7 +241,7 @@ impl FailureDetector {
         }
     }
 
-    /// When this silence no longer counts as recent. It matters only while the brake holds.
+    /// When this node's failure no longer counts as recent. Only relevant while the brake is engaged.
     fn forgotten_at(&self, watched: Watched) -> Duration {
         if self.held.is_empty() { watched.down_at } else { watched.unknown_at + self.config.brake_window }
     }

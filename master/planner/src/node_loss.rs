@@ -22,14 +22,14 @@ use skein_master_state::{
 
 use crate::scheduler::{Decision, Group, Item, Scheduler};
 
-/// A replica whose node is lost, and that has waited for long enough.
+/// A replica whose node has been lost for longer than the configured delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostReplica {
     pub service: ServiceId,
     pub slot: Slot,
     /// The lost node, which has its volumes.
     pub home: NodeId,
-    /// Since when the node is down.
+    /// When the node went down.
     pub since: Timestamp,
     /// The node that the replica moves to, or the reason why it must wait.
     pub target: Result<NodeId, String>,
@@ -76,7 +76,7 @@ fn waits<'a>(state: &'a ClusterState, instance: &'a Instance, now: Timestamp) ->
     is_due.then_some(Waiting { service, policy, instance, home, known })
 }
 
-/// Keeps the room that replicas need whose volumes are being restored.
+/// Reserves capacity for replicas whose volumes are being restored.
 fn after_restores(state: &ClusterState) -> Scheduler<'_> {
     let mut scheduler = Scheduler::new(state);
     for (service, _, cause) in state.stopped_slots() {
@@ -94,7 +94,7 @@ fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &Waiting<'a>) -> Result<No
     if !policy.replaces_data_of(home.liveness_at, last) {
         return Err(format!("its last backup, of {last}, is older than x-skein.backup.on_node_loss allows"));
     }
-    // A program reads its backup into empty volumes. A backup of volumes replaces a former copy.
+    // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
     let needs_empty = matches!(policy.method, BackupMethod::Dump { .. });
     let former_copies = if needs_empty { known.former_copies.clone() } else { BTreeSet::new() };
     let item = Item { former_copies, ..Item::new(instance.id) };
@@ -139,7 +139,7 @@ mod tests {
         spec
     }
 
-    /// Two replicas on nodes of their own, and an empty node. The node of the first replica is lost.
+    /// Two replicas on separate nodes, and an empty node. The first replica's node is lost.
     fn lose(on_node_loss: Option<NodeLossRestore>, has_backup: bool) -> (Cluster, ServiceId) {
         let mut cluster = Cluster::new(3);
         let service = cluster.create(db(on_node_loss));

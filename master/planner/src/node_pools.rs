@@ -46,7 +46,7 @@ pub const BATCH: Duration = Duration::from_millis(1_500);
 /// Maximum age of a provider's list. Nothing is decided from an older one.
 pub const FRESH: Duration = Duration::from_secs(60);
 
-/// What a provider lists.
+/// The machines that a provider reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Listing {
     /// When the list was requested. It reflects everything that was decided before.
@@ -54,7 +54,7 @@ pub struct Listing {
     pub machines: Vec<Machine>,
     /// Properties of the provider's nodes, if it reports them.
     pub template: Option<NodeTemplate>,
-    /// Times that the provider suggests. The settings of the pool take precedence.
+    /// Durations suggested by the provider. The pool's settings take precedence.
     pub quiet: Option<Duration>,
     pub provision_timeout: Option<Duration>,
 }
@@ -107,14 +107,14 @@ impl Call {
 
 pub type Listings = BTreeMap<PoolId, Listing>;
 
-/// The memory of the leader's controller; a new one in every term.
+/// In-memory state of the leader's pool controller. Each leader term starts with a new one.
 #[derive(Debug, Clone)]
 pub struct PoolController {
     /// No node is removed before this time, because agents must first reach the new leader.
     trusted_from: Timestamp,
-    /// Since when instances need more nodes.
+    /// When instances started to need more nodes.
     wanting_since: Option<Timestamp>,
-    /// Since when each node has been unnecessary.
+    /// When each node became idle.
     idle_since: BTreeMap<(PoolId, String), Timestamp>,
     /// Nodes that this leader itself requested.
     mine: BTreeSet<(PoolId, String)>,
@@ -278,7 +278,7 @@ impl PoolController {
         }
         let listed = machine_of(listing, node);
         match verb {
-            // A former leader may be making this call right now.
+            // A previous leader may be making this call right now.
             NodeOperation::Create => {
                 listed.is_none() && (self.mine.contains(&key) || now.since(node.asked_at) >= timeout)
             }
@@ -304,7 +304,7 @@ impl PoolController {
             |node: &str, change, reason| PoolStep { pool: call.pool, node: node.to_owned(), change, reason };
         let failed = failures.iter();
         match call.verb {
-            // Another pool may succeed. Machines that were created in part are listed, and then deleted.
+            // Another pool may succeed. Partially created machines appear in the listing and are then deleted.
             NodeOperation::Create => {
                 failed.map(|(node, why)| step(node, PoolChange::GiveUp, format!("{CREATE}{why}"))).collect()
             }

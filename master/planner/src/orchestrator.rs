@@ -48,9 +48,10 @@ const GIVES_WAY: &str = "gives way to ";
 pub struct Planned {
     /// Proposed as one command, unless it is empty.
     pub plan: Plan,
-    /// When the plan will change through time alone. Everything (`Scope::All`) must be planned again at that time. With
-    /// a narrow scope this covers only that scope, so the caller keeps the earlier of this time and the one it already
-    /// waits for. A time up to `now` means that the plan was cut at [`MAX_PARTS`] and that there is more to do.
+    /// When the plan will change even if nothing else happens. A full pass (`Scope::All`) must run at that time. With a
+    /// narrow scope, the time covers only that scope, so the caller keeps the earlier of this time and its current
+    /// wake-up time. A time at or before `now` means that the plan was truncated at [`MAX_PARTS`] and more work
+    /// remains.
     pub wake_at: Option<Timestamp>,
 }
 

@@ -91,7 +91,7 @@ enum Action {
     Gone {
         instance: Index,
     },
-    /// An instance that occupies its node ends.
+    /// An instance that occupies its node terminates.
     End {
         instance: Index,
         phase: Phase,
@@ -101,7 +101,7 @@ enum Action {
     },
     /// Agents carry out their assignments.
     Obey,
-    /// A pass of the planner, applied at once.
+    /// A planner pass that is applied immediately.
     Plan,
     /// A pass whose command is delayed …
     Draft,
@@ -212,7 +212,7 @@ fn actions() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// Actions that free room. In this case a narrow scope must look beyond its services.
+/// Actions that free capacity. In this case a narrow scope must look beyond its services.
 fn endings() -> impl Strategy<Value = Action> {
     let ended = (any::<Index>(), 8..11usize).prop_map(|(instance, phase)| (instance, PHASES[phase]));
     prop_oneof![
@@ -222,7 +222,7 @@ fn endings() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// A small cluster that is soon full, with a command that is still on its way.
+/// A small cluster that fills up quickly, with a delayed command in flight.
 struct World {
     cluster: Cluster,
     delayed: Option<Plan>,
@@ -453,7 +453,7 @@ fn converged(cluster: &Cluster) {
     assert!(state.services().all(|service| !service.deleting));
     for service in state.services() {
         let live = cluster.live(service.id);
-        // There is no room for an instance that should run now, and the explanation says so.
+        // An instance that should run now does not fit on any node, and its explanation reports that.
         let stuck = live.iter().any(|instance| instance.node.is_none());
         let done = service.rollout.as_ref().is_none_or(|rollout| rollout.phase == RolloutPhase::Completed);
         assert!(done || stuck || live.is_empty(), "{:?}", service.rollout);
@@ -537,7 +537,7 @@ proptest! {
         let cluster = &world.cluster;
         let narrow = plan_with(&cluster.state, cluster, &Scope::of(&applied.changes)).plan;
         let whole = plan_with(&cluster.state, cluster, &Scope::All).plan;
-        // The narrow plan does not update explanations of instances that have no chance.
+        // The narrow plan does not update the explanations of instances that cannot be placed.
         let told = |plan: &Plan| plan.explain.clone();
         prop_assert!(told(&narrow).iter().all(|explanation| whole.explain.contains(explanation)));
         prop_assert_eq!(Plan { explain: told(&whole), ..narrow }, whole);

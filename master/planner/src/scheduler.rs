@@ -59,7 +59,7 @@ use self::{
     work::{ClassKey, Costs, EligibleNodes, Work},
 };
 
-/// Age from which on a failure is ignored, both for the backoff and for the choice of node.
+/// Age after which a failure is ignored, both for backoff and for node selection.
 pub const BACKOFF_TRUST: Duration = Duration::from_secs(600);
 
 /// Instances that run the same spec.
@@ -120,13 +120,13 @@ pub struct Scheduler<'a> {
     ports: PortBook<'a>,
     /// Positions of the nodes where this pass placed instances, by service.
     placed: BTreeMap<ServiceId, Vec<usize>>,
-    /// Nodes that pass the standing filters, by the key of the need.
+    /// Nodes that pass the static filters, keyed by the requirements.
     standing: BTreeMap<String, Rc<EligibleNodes>>,
-    /// What usually runs in this cluster; computed for the first `balanced` group.
+    /// The cluster's typical workload; computed for the first `balanced` group.
     mix: Option<Mix>,
     costs: BTreeMap<ClassKey, Costs>,
     preemptions: Preemptions<'a>,
-    /// Smallest difference of priorities at which an instance can preempt another one.
+    /// Minimum priority difference at which one instance can preempt another.
     preemption_gap: u8,
 }
 
@@ -180,7 +180,7 @@ impl<'a> Scheduler<'a> {
         Self { strategy, ..self }
     }
 
-    /// Sets what usually runs in this cluster, instead of deriving it from the cluster's services.
+    /// Sets the cluster's typical workload instead of deriving it from the cluster's services.
     #[must_use]
     pub fn with_mix<'s>(mut self, specs: impl Iterator<Item = (&'s ServiceSpec, u64)>) -> Self {
         self.mix = Some(Mix::of(specs, &mut self.fleet.names));
@@ -270,7 +270,7 @@ impl<'a> Scheduler<'a> {
             .or_else(|| work.topology.refusal(position, self.fleet.same[position]))
     }
 
-    /// Places the instance. The second value tells whether nodes that were refused before may now be suitable.
+    /// Places the instance. The second value is whether previously rejected nodes may now be suitable.
     fn take(&mut self, work: &mut Work<'a>, instance: InstanceId, position: usize) -> (Decision, bool) {
         // The filters have just found devices and ports free. These branches only avoid a panic.
         let Some(devices) = self.take_devices(work, position) else {

@@ -16,7 +16,7 @@ use skein_common::{
 };
 use skein_master_state::state::{ClusterState, acts};
 
-/// Few instances can serve sooner than this.
+/// Few instances start serving faster than this.
 const LEAST_HOLD: Duration = Duration::from_secs(10);
 
 /// Returns one sentence per warning, prefixed with the field. Node checks are skipped while the cluster has no nodes.
@@ -37,7 +37,8 @@ pub fn spec_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     words
 }
 
-/// The nodes that accept such a service. If none does, all nodes are returned, because another warning says so.
+/// The nodes that accept such a service. If none does, all nodes are returned, because another warning covers that
+/// case.
 fn usable<'n>(nodes: Vec<&'n Node>, spec: &ServiceSpec, words: &mut Vec<String>) -> Vec<&'n Node> {
     let suiting: Vec<_> =
         nodes.iter().copied().filter(|node| node.satisfies(&spec.placement.constraints)).collect();

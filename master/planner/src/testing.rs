@@ -7,7 +7,7 @@ pub use skein_master_state::testing::*;
 
 use crate::orchestrator::{self, Planned, Scope};
 
-/// What a [`Cluster`] can do with a planner.
+/// Extends a [`Cluster`] with the planner.
 pub trait Planning {
     /// Returns what the planner would do now.
     fn plan(&mut self) -> Planned;
@@ -24,7 +24,7 @@ pub trait Planning {
     /// If the planner does not converge.
     fn plan_out(&mut self);
 
-    /// Runs planner and agents in turns, until neither has anything left to do.
+    /// Alternates between planner and agents until neither has anything left to do.
     ///
     /// # Panics
     /// If they never finish.

@@ -20,7 +20,7 @@ pub struct DueBackup {
     pub service: ServiceId,
     pub slot: Slot,
     pub node: NodeId,
-    /// Since when it is due.
+    /// When the backup became due.
     pub since: Timestamp,
 }
 

@@ -15,12 +15,12 @@ use skein_common::{
     config::Content,
 };
 
-/// Largest content of a secret. Swarm has the same limit.
+/// Maximum size of a secret. Swarm has the same limit.
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
-/// How long the key of a node works. Agents renew it after half of this.
+/// Lifetime of a node key. Agents renew the key halfway through.
 pub const NODE_KEY_LIFE: Duration = Duration::from_hours(24 * 30);
 
-/// What the cluster stores about access.
+/// The cluster's access control data.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AccessState {
@@ -28,7 +28,7 @@ pub struct AccessState {
     pub tokens: OrdMap<Digest, Arc<Token>>,
     pub node_keys: OrdMap<NodeId, Arc<NodeKey>>,
     pub secrets: OrdMap<String, Arc<Secret>>,
-    /// Masters accept no connection in plain text. False while a cluster that had no key is being secured.
+    /// Masters reject plaintext connections. False while a cluster that had no key is migrating to TLS.
     pub requires_tls: bool,
     /// The pin of the cluster key that encrypts all secrets; `None` = the original key, which has never been rotated.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,21 +38,21 @@ pub struct AccessState {
     pub unlock_key: Option<Content>,
 }
 
-/// What a token is good for.
+/// What a token authorizes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenKind {
-    /// One login of this user.
+    /// A single login as this user.
     Login { user: String },
-    /// Calls of this user.
+    /// API calls as this user.
     Api { user: String },
-    /// Nodes that join.
+    /// Joining as a node.
     Node {
         /// How many may still join; `None` = any number.
         uses_left: Option<u32>,
         /// Name of the only node that may join with it; empty = any.
         name: String,
     },
-    /// Masters that join.
+    /// Joining as a master.
     Master,
 }
 
@@ -60,10 +60,10 @@ pub enum TokenKind {
 pub struct Token {
     pub digest: Digest,
     pub kind: TokenKind,
-    /// For people.
+    /// Human-readable description.
     pub note: String,
     pub created_at: Timestamp,
-    /// `None` = works until it is revoked.
+    /// `None` = valid until revoked.
     pub expires_at: Option<Timestamp>,
 }
 
@@ -83,11 +83,11 @@ impl Token {
     }
 }
 
-/// The public key by which the masters know a node.
+/// The public key that the masters use to authenticate a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeKey {
     pub digest: Digest,
-    /// After this, the key may only be used to renew it.
+    /// After this time, the key may be used only for its own renewal.
     pub expires_at: Timestamp,
     /// The node's new key, until the node uses it for the first time.
     pub next: Option<Digest>,
@@ -114,7 +114,7 @@ pub struct SecretVersion {
     pub fingerprint: Digest,
 }
 
-/// The content of a version of a secret, encrypted again.
+/// The re-encrypted content of a secret version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedVersion {
     pub id: ConfigId,
@@ -122,7 +122,7 @@ pub struct SealedVersion {
     pub fingerprint: Digest,
 }
 
-/// Changes what the cluster stores about access.
+/// Changes the cluster's access control data.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum AccessCommand {
     SetUser {
@@ -142,7 +142,7 @@ pub enum AccessCommand {
         token: Digest,
         api: Arc<Token>,
     },
-    /// A machine joins with a token, or again with the key that it has.
+    /// A machine joins with a token, or rejoins with its existing key.
     JoinNode {
         token: Digest,
         node: NodeId,
@@ -177,7 +177,7 @@ pub enum AccessCommand {
     /// Rotates the cluster key, or continues a rotation. All masters already hold the new key, which also decrypts data
     /// encrypted with the old key.
     ReplaceClusterKey {
-        /// [`AccessState::cluster_key`] and [`AccessState::unlock_key`] before.
+        /// The previous [`AccessState::cluster_key`] and [`AccessState::unlock_key`].
         former: Option<Digest>,
         former_unlock_key: Option<Content>,
         new: Digest,

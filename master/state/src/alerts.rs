@@ -95,11 +95,11 @@ pub struct AlertStep {
 pub enum AlertChange {
     /// The expression is true. The alert fires immediately if its rule has no `for`.
     Begin { annotations: LabelSet, value: String, fires: bool },
-    /// The expression has held for long enough.
+    /// The expression has been true for long enough.
     Fire { annotations: LabelSet, value: String },
-    /// The alert fires, but its expression no longer holds.
+    /// The alert is still firing, but its expression is no longer true.
     Quiet,
-    /// The expression of a firing alert holds again.
+    /// The expression of a firing alert is true again.
     Loud,
     /// The alert no longer fires. A pending alert is deleted.
     End { reason: String },
@@ -107,7 +107,7 @@ pub enum AlertChange {
     Forget,
 }
 
-/// The new entry of a group in the log of notifications ([`NotifiedState`]).
+/// A group's new entry in the notification log ([`NotifiedState`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sent {
     pub group: GroupKey,

@@ -262,7 +262,7 @@ impl Step<'_> {
     }
 }
 
-/// Refuses a change that is based on an older version of the object.
+/// Rejects a change that is based on an older version of the object.
 fn check_etag(kind: ObjectKind, expected: Option<Revision>, current: Revision) -> Result<(), Rejection> {
     match expected {
         Some(expected) if expected != current => Err(Rejection::StaleEtag { kind, current }),

@@ -23,8 +23,7 @@ pub struct SentAssignments {
     node: NodeId,
     term: u64,
     /// Counts messages, not revisions. The state can be ahead of the change feed that triggers a message, so two
-    /// messages can result from one revision. With equal numbers, the agent would ignore the second one as a
-    /// repetition.
+    /// messages can result from one revision. With equal numbers, the agent would ignore the second one as a duplicate.
     generation: u64,
     desired: BTreeMap<InstanceId, Desired>,
 }
@@ -110,7 +109,7 @@ impl SentAssignments {
     }
 }
 
-/// The instances that may have changed for their agents. The list can contain too many; this does no harm.
+/// The instances whose assignments may have changed. False positives are harmless.
 pub fn concerned<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<(NodeId, InstanceId)> {
     let told = changes.filter_map(|change| match change {
         Change::Instance { instance, deleted } if *deleted || !is_known_to_agent(instance) => {
@@ -161,8 +160,8 @@ fn known(observed: &Observed) -> ReportedFacts {
 
 /// The desired state that is sent to the agent.
 ///
-/// An instance that has ended is sent as stopped even if it should run, because an agent that lost its checkpoint does
-/// not know that it ended. An instance that should stop keeps running until no balancer sends it requests.
+/// A terminated instance is sent as stopped even if it should run, because an agent that lost its checkpoint does not
+/// know that it terminated. An instance that should stop keeps running until no balancer sends it requests.
 fn effective(instance: &Instance, drains: &Drains) -> Desired {
     match instance.desired {
         Desired::Stop | Desired::Remove if !drains.may_stop(instance) => Desired::Run,
@@ -190,7 +189,7 @@ mod tests {
         let (node, id) = (cluster.node("n1"), cluster.live(web)[0].id);
         for (phase, desired) in [
             (Phase::Ready, Desired::Run),
-            // Completed, or about to be replaced: it should run, but has ended.
+            // Completed, or about to be replaced: it should run, but has terminated.
             (Phase::Stopped, Desired::Stop),
         ] {
             let observed = Observed::of(Progress { attempt: 1, phase }, cluster.now);

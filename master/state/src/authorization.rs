@@ -19,7 +19,7 @@ use crate::{
     access::{AccessCommand, Secret},
 };
 
-/// Why a caller may not do something. The text names what is missing.
+/// Why a caller is denied. The message states the missing permission.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error(
@@ -72,7 +72,7 @@ const fn setting(privilege: Privilege) -> &'static str {
     }
 }
 
-/// What a command changes, as far as access is concerned.
+/// The permission that a command requires.
 enum Need<'a> {
     Role(Role),
     /// A service as it is, as it will be, or both.
@@ -85,7 +85,7 @@ enum Need<'a> {
         object: String,
         stack: Option<String>,
     },
-    /// Masters and agents make this command, not users.
+    /// Only masters and agents issue this command, not users.
     Internal,
 }
 
@@ -163,7 +163,7 @@ fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> Need<'a> {
         CommandKind::CreateConfig { id: _, spec } => config(spec),
         CommandKind::DeleteConfig { id } => match state.config(*id) {
             Some(known) => config(&known.spec),
-            // The command is refused anyway.
+            // The command is rejected anyway.
             None => Need::Role(Role::Deployer),
         },
         CommandKind::UpdateNode { .. }
@@ -295,15 +295,15 @@ fn secrets(
     new.try_for_each(|secret| in_stack(user, format!("secret {}", secret.name), stack_of(secret).as_deref()))
 }
 
-/// The settings of a service that give its containers power over their node, or over the data of other stacks.
+/// The service's settings that give its containers privileged access to their node, or to the data of other stacks.
 #[must_use]
 pub fn privileges(spec: &ServiceSpec) -> BTreeSet<Privilege> {
     let container = &spec.container;
     let own = format!("{}_", spec.stack());
     let is_foreign = |mount: &Mount| match mount.kind {
         MountKind::Bind => true,
-        // Options can mount any folder or device of the node, and other drivers may do the same. A volume whose name does
-        // not begin with the stack's may belong to another one.
+        // Options can mount any directory or device of the node, and other drivers may do the same. A volume whose name
+        // does not start with the stack's name may belong to another stack.
         MountKind::Volume => {
             !mount.options.driver_options.is_empty()
                 || !matches!(mount.options.driver.as_str(), "" | "local")
@@ -502,7 +502,7 @@ mod tests {
             std::sync::Arc::make_mut(&mut user).privileges.insert(privilege);
             assert!(authorize(&Caller::User(user), &cluster.state, &create).is_ok());
         }
-        // An operator gave the service a folder of the node; its deployer may still update the image.
+        // An operator mounted a host directory into the service; its deployer may still update the image.
         let folder = with(&|spec| spec.container.mounts = vec![mount(MountKind::Bind, &[])]);
         let id = created(&mut cluster, 1, folder.clone());
         let mut newer = folder;

@@ -87,7 +87,7 @@ pub enum Actor {
 // Most log entries are plans. Boxing the variant would cost an allocation for each of them.
 #[allow(clippy::large_enum_variant)]
 pub enum CommandKind {
-    /// The first command of a cluster. Repeating it changes nothing.
+    /// The first command of a cluster. Idempotent.
     FormCluster {
         id: ClusterId,
         /// All initial masters support it.
@@ -272,7 +272,7 @@ impl Actor {
     }
 }
 
-/// A step in the lifecycle of a machine or of its pool. `apply` checks it again and skips it when it no longer fits.
+/// A step in the lifecycle of a machine or of its pool. `apply` checks it again and skips it if it is stale.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolStep {
     pub pool: PoolId,
@@ -507,7 +507,7 @@ pub struct Placement {
     pub devices: Vec<DeviceShare>,
 }
 
-/// A new desired state of an instance. It can only grow.
+/// A new desired state for an instance. The desired state only advances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredChange {
     pub instance: InstanceId,

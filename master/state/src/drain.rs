@@ -65,9 +65,9 @@ struct Leaving {
 
 #[derive(Debug, Default)]
 struct Balancer {
-    /// The newest entry of the endpoint book that the balancer uses.
+    /// The latest entry of the endpoint book that the balancer uses.
     number: u64,
-    /// Instances that are no endpoints any more, but still have requests in flight from this balancer.
+    /// Instances that are no longer endpoints, but still have requests in flight from this balancer.
     busy: BTreeSet<InstanceId>,
 }
 

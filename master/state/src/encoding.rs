@@ -28,7 +28,7 @@ impl ClusterState {
         rmp_serde::from_read(input)
     }
 
-    /// The state as a master has it that loads it from its disk.
+    /// The state as a master would load it from disk.
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     #[expect(clippy::expect_used, reason = "only tests call it")]
@@ -43,7 +43,7 @@ impl Command {
     /// # Errors
     /// Never for the commands of this version.
     pub fn to_bytes(&self) -> Result<Vec<u8>, encode::Error> {
-        // Enough for most commands. The log keeps the bytes for a while, so what is not needed is given back.
+        // Enough for most commands. The log retains the bytes for a while, so excess capacity is released.
         let mut bytes = Vec::with_capacity(1024);
         encode::write_named(&mut bytes, self)?;
         bytes.shrink_to_fit();

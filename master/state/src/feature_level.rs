@@ -9,13 +9,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What all masters of a cluster can do. A higher level includes all lower ones.
+/// The features that all masters of a cluster support. A higher level includes all lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(u32);
 
 impl Level {
-    /// Masters of version 0.1, which do not know levels.
+    /// Masters of version 0.1, which predate feature levels.
     pub const FIRST: Self = Self(1);
     /// Version 0.2: users, tokens and secrets.
     pub const SECOND: Self = Self(2);

@@ -18,7 +18,7 @@ use crate::{
     state::{ClusterState, Index, Service},
 };
 
-/// A violated rule.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
     #[error("index {name} is inconsistent with the objects")]
@@ -57,7 +57,7 @@ pub enum Broken {
     WentBack { what: &'static str, object: String },
 }
 
-/// Checks the rules that apply to every state.
+/// Checks the invariants that apply to every state.
 #[must_use]
 pub fn check(state: &ClusterState) -> Vec<Broken> {
     let mut broken = Vec::new();
@@ -106,7 +106,7 @@ pub fn check_capacity(state: &ClusterState) -> Vec<Broken> {
     broken
 }
 
-/// Checks the rules that apply between a state and a later one.
+/// Checks the invariants that apply between a state and a later one.
 #[must_use]
 pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Broken> {
     let mut broken = Vec::new();
@@ -152,7 +152,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Broken> {
     broken
 }
 
-/// Stop first: an instance may be placed only when all others in its slot have ended or were lost with their node.
+/// Stop-first: an instance may be placed only when all others in its slot have terminated or were lost with their node.
 fn placed_too_early(before: &ClusterState, after: &ClusterState, new: &Instance) -> Option<Broken> {
     let was_placed = before.instance(new.id).is_some_and(|old| old.node.is_some());
     if was_placed || new.node.is_none() {
@@ -250,7 +250,7 @@ fn check_names(state: &ClusterState, broken: &mut Vec<Broken>) {
     }
 }
 
-/// A slot has at most one live instance, plus one that was started beside it.
+/// A slot has at most one live instance, plus one that was started alongside it.
 fn check_slots(state: &ClusterState, broken: &mut Vec<Broken>) {
     let mut live: BTreeMap<_, Vec<&Instance>> = BTreeMap::new();
     for instance in state.instances().filter(|instance| instance.is_live()) {

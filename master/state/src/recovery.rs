@@ -71,7 +71,7 @@ pub struct Finding {
 pub struct Comparison {
     pub findings: Vec<Finding>,
     adopt: Vec<AdoptedInstance>,
-    /// Of services whose instances run a version that the state does not have.
+    /// Specs for services whose instances run a version that is not in the state.
     specs: BTreeMap<ServiceId, Arc<ServiceSpec>>,
     forget: Vec<InstanceId>,
 }
@@ -96,7 +96,7 @@ struct Refusal {
 }
 
 impl HeldInstance {
-    /// Whether the former masters wanted it to run.
+    /// Whether the previous masters wanted it to run.
     fn is_wanted(&self) -> bool {
         self.assignment.as_ref().is_none_or(|assignment| assignment.desired == Desired::Run)
     }
@@ -135,7 +135,7 @@ impl Comparison {
         found
     }
 
-    /// The command that does all this.
+    /// The command that applies all findings.
     #[must_use]
     pub fn finish(self) -> RecoveryCommand {
         let specs = self.specs.into_iter().collect();
@@ -167,8 +167,8 @@ impl Comparison {
         self.findings.push(Finding { action, instance, name, node, reason, needs_discard });
     }
 
-    /// Keeps what the instance runs, so that its agent can restart it until it is replaced. The newest instance is judged
-    /// first.
+    /// Stores the spec that the instance runs, so that its agent can restart it until it is replaced. The most recent
+    /// instance is evaluated first.
     fn keep_spec(&mut self, state: &ClusterState, service: ServiceId, held: &HeldInstance) {
         let (Some(service), Some(assignment)) = (state.service(service), &held.assignment) else { return };
         let spec = || ServiceSpec {
@@ -217,7 +217,8 @@ pub fn late_nodes(state: &ClusterState, reported: &BTreeSet<NodeId>) -> Vec<Stri
     state.nodes().filter(is_late).map(|node| node.description.name.clone()).collect()
 }
 
-/// Whether the planner will start one more instance of the service. A user may have scaled or deleted it meanwhile.
+/// Whether the planner will start another instance of the service. A user may have scaled or deleted it in the
+/// meantime.
 fn wants_another(state: &ClusterState, id: ServiceId, taken: &Slots) -> bool {
     let Some(service) = state.service(id).filter(|service| !service.deleting) else { return false };
     let held = taken.range((id, Slot::Number(0))..).take_while(|((owner, _), _)| *owner == id).count();
@@ -297,8 +298,8 @@ fn was_deployed(state: &ClusterState, service: &Service) -> bool {
     state.recovery().is_some_and(|open| service.created_revision.max(changed) > open.since)
 }
 
-/// The newest generation that runs what the agent was told to run. Its number at the former masters says nothing, because
-/// the service may have been deployed again.
+/// The latest generation that matches the agent's assignment. The generation number from the previous masters is
+/// meaningless, because the service may have been redeployed.
 fn generation(
     state: &ClusterState,
     service: &Service,

@@ -63,7 +63,7 @@ pub struct ClusterState {
     pub(crate) events: OrdMap<u64, Arc<Event>>,
     pub(crate) last_event: u64,
     pub(crate) requests: OrdMap<String, RecordedRequest>,
-    /// Objects as the remembered requests left them.
+    /// The objects as written by the recorded requests.
     pub(crate) written: WrittenObjects,
     pub(crate) settings: Arc<Settings>,
     /// The node with the local volumes of a slot. It is the node on which the slot last ran with such volumes.
@@ -101,7 +101,7 @@ pub struct Settings {
 /// An open recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// When the restored backup was made.
+    /// When the restored backup was taken.
     pub backup_created_at: Timestamp,
     /// When the recovery was opened. Everything newer was done during it.
     pub since: Revision,
@@ -119,7 +119,7 @@ pub(crate) struct Index {
     pub(crate) ingress_ports: OrdMap<(Protocol, u16), ServiceId>,
     /// Routes on shared ports: the service that owns them, and whether they use TLS.
     pub(crate) routes: OrdMap<RouteKey, (ServiceId, bool)>,
-    /// Services with a rule that keeps them away from the service with this name.
+    /// Services with an anti-affinity to the service with this name.
     pub(crate) repelling: OrdMap<String, OrdSet<ServiceId>>,
     /// Runs by the service whose schedule created them.
     pub(crate) runs: OrdSet<(ServiceId, ServiceId)>,

@@ -260,7 +260,7 @@ impl Cluster {
         assert!(plan(self).is_empty(), "the planner finds no rest");
     }
 
-    /// Runs the planner and the agents in turns until neither has anything left to do.
+    /// Alternates between planner and agents until neither has anything left to do.
     ///
     /// # Panics
     /// They never finish.

@@ -9,12 +9,12 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
 
-/// Delay after the first failure. It doubles with each further one.
+/// Backoff after the first failure. It doubles with each further failure.
 const RETRY_AFTER: Duration = Duration::from_mins(10);
-/// Longest delay after a failure: a backup may stop the replica each time.
+/// Maximum backoff after a failure: a backup may stop the replica each time.
 const RETRY_AT_LEAST_EVERY: Duration = Duration::from_hours(6);
 
-/// What is known about the backups of one replica.
+/// The backup record of one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaBackups {
@@ -26,7 +26,7 @@ pub struct ReplicaBackups {
     pub failed_restore: Option<BackupFailure>,
     /// No instance of the replica runs until this has finished.
     pub stopped_for: Option<StopCause>,
-    /// A restore that failed may have replaced only a part of its data.
+    /// A failed restore may have replaced only part of the data.
     pub incomplete: bool,
     /// Id of the backup that a command in its container has yet to read, because the replica moved without its data.
     pub unread: Option<String>,
@@ -51,12 +51,12 @@ pub struct BackupFailure {
     /// Time of the last failure.
     pub at: Timestamp,
     pub count: u32,
-    /// Of the last failure.
+    /// The reason for the last failure.
     pub reason: String,
 }
 
 impl BackupFailure {
-    /// When the next try is due.
+    /// When the next attempt is due.
     #[must_use]
     pub fn retry_at(&self) -> Timestamp {
         let factor = 1u32.checked_shl(self.count.saturating_sub(1)).unwrap_or(u32::MAX);
@@ -73,9 +73,9 @@ pub enum StopCause {
         backup: String,
         /// The volumes to write; empty = the replica only moves, because a command will read the backup.
         volumes: Vec<String>,
-        /// Gets the volumes.
+        /// The node that receives the volumes.
         node: NodeId,
-        /// The masters themselves restore the replica, because this node with its volumes is lost.
+        /// Set when the masters restore the replica automatically because this node, which had its volumes, is lost.
         #[serde(default)]
         lost: Option<NodeId>,
         /// Why it failed; empty = it is in progress, and a new leader resumes it.
@@ -84,7 +84,7 @@ pub enum StopCause {
 }
 
 impl StopCause {
-    /// Whether something is being done with the volumes.
+    /// Whether a backup or restore is in progress.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
         match self {
@@ -94,7 +94,7 @@ impl StopCause {
     }
 }
 
-/// For the instance that waits.
+/// The explanation shown for the pending instance.
 impl fmt::Display for StopCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -110,7 +110,7 @@ impl fmt::Display for StopCause {
     }
 }
 
-/// A change of what is known about one replica.
+/// A change to the backup record of one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeCommand {
     pub service: ServiceId,
@@ -131,7 +131,7 @@ pub enum VolumeChange {
     Stop {
         cause: StopCause,
     },
-    /// The replica runs again if its volumes are as they were.
+    /// The replica resumes if its volumes are unchanged.
     RestoreFailed {
         reason: String,
         #[serde(default)]
@@ -148,7 +148,7 @@ pub enum VolumeChange {
     },
     /// The command in the container has read the backup, or has failed.
     Loaded {
-        /// Why it failed; empty = it has not.
+        /// Why it failed; empty = it succeeded.
         problem: String,
     },
     /// A user has deleted the stale copy of the volumes on this node.

@@ -7,7 +7,7 @@ const fn s(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// A leader that began at 0 s with all nodes just heard, and the state that results from its verdicts.
+/// A leader that took over at 0 s with a fresh heartbeat from every node, and the state that results from its verdicts.
 struct Leader {
     cluster: Cluster,
     liveness: FailureDetector,
@@ -25,7 +25,8 @@ impl Leader {
         FailureDetector::new(LivenessConfig::default(), now, cluster.state.nodes().map(AsRef::as_ref))
     }
 
-    /// Hears these nodes every 2 s from `from` until `until`, and judges at the right times.
+    /// Records a heartbeat from these nodes every 2 s between `from` and `until`, and evaluates liveness when it is
+    /// due.
     fn run(&mut self, heard: &[&str], from: u64, until: u64) -> Judgement {
         let mut last = Judgement::default();
         for second in from..=until {
@@ -145,7 +146,7 @@ fn the_brake_holds_a_mass_loss() {
         (3, 1, "RDD"),
         (10, 8, "RRRRRRRRDD"),
         (20, 16, "RRRRRRRRRRRRRRRRDDDD"),
-        // More are held, and so are all nodes if every one falls silent.
+        // Larger numbers are held, as are all nodes if every one is unresponsive.
         (4, 1, "RUUU"),
         (10, 7, "RRRRRRRUUU"),
         (20, 15, "RRRRRRRRRRRRRRRUUUUU"),
@@ -243,7 +244,7 @@ fn large_clusters_beat_more_slowly() {
     }
 }
 
-/// One node returns as the other falls silent. The one that returned counts as alive.
+/// One node returns just as the other becomes unresponsive. The one that returned counts as alive.
 #[test]
 fn who_has_just_come_back_counts_as_alive() {
     let mut leader = Leader::new(2);
@@ -255,8 +256,8 @@ fn who_has_just_come_back_counts_as_alive() {
 }
 
 proptest::proptest! {
-    /// For any history: no node that was heard recently is Down, a node that is heard is Ready, and never are all nodes
-    /// declared Down.
+    /// For any history: a node with a recent heartbeat is never Down, a heartbeat makes a node Ready, and the nodes are
+    /// never all marked Down.
     #[test]
     fn nobody_is_given_up_rashly(
         nodes in 1..8usize,

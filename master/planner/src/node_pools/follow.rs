@@ -22,7 +22,7 @@ use super::{
     provision_timeout,
 };
 
-/// Counts from the end of the pause after a failure. If no node was requested in this time, none is needed.
+/// Measured from the end of the backoff after a failure. If no node was requested in this time, none is needed.
 const MOOT_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) fn steps(
@@ -99,7 +99,7 @@ fn meet(
     }
 }
 
-/// Whether the node was requested as a number, not by name, and is not there yet.
+/// Whether the node was requested by count rather than by name, and has no machine yet.
 fn is_unmet(pool: &Pool, node: &PoolNode, listing: &Listing) -> bool {
     !pool.spec.provider.takes_names()
         && node.phase == PoolPhase::Asked
@@ -192,7 +192,7 @@ fn arrival(
     lost.then(|| (PoolChange::GiveUp, "the machine disappeared before its agent registered".to_owned()))
 }
 
-/// Whether this node of the cluster is the machine of the record.
+/// Whether this cluster node is the machine that the record describes.
 fn is_of(pool: &Pool, record: &PoolNode, node: &Node) -> bool {
     let taken = || pool.nodes.values().any(|other| other.name != record.name && other.node == Some(node.id));
     node.label(POOL_LABEL) == Some(pool.spec.name.as_str())

@@ -23,9 +23,9 @@ use super::{
 
 /// Assumed until a pool has been measured.
 const START_TIME: Duration = Duration::from_secs(120);
-/// A prediction for a time this long ago is ignored: the demand was met, or never came.
+/// Predictions this far in the past are ignored: the demand was either met or never arrived.
 const LATE: Duration = Duration::from_secs(60);
-/// Number of instance names in a reason.
+/// Maximum number of instance names listed in a reason.
 const NAMED: usize = 3;
 
 /// The nodes to request and to keep.
@@ -96,7 +96,7 @@ impl Growth {
         growth
     }
 
-    /// Requests minimum sizes and sizes set by hand, whatever the demand.
+    /// Requests nodes for minimum and manually set sizes, regardless of demand.
     fn demand_sizes(
         &mut self,
         state: &ClusterState,
@@ -118,7 +118,7 @@ impl Growth {
         }
     }
 
-    /// Keeps nodes that are about to be removed. That is better than requesting new ones.
+    /// Cancels pending node removals, which is preferable to requesting new nodes.
     fn keep_leaving(&mut self, state: &ClusterState, trial: &mut Trial) {
         for pool in state.pools().filter(|pool| pool.manual.is_none()) {
             let leaving = [PoolPhase::Cordoned, PoolPhase::Draining];
@@ -153,7 +153,7 @@ impl Growth {
             for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
                 let room = pool.room_to_grow(now).saturating_sub(given.get(&pool.id).copied().unwrap_or(0));
                 let Some(template) = trial::template(pool, listings, now) else { continue };
-                // First find out whether the pool would help. Only then is it worth noting why it is not asked.
+                // Check first whether the pool would help. Only then is it worth noting why it is skipped.
                 let offer = offer(&trial, pool, &template, room.max(1), self.unplaced);
                 let Some(offer) = offer else { continue };
                 if let Some(why) = refusal(pool, listings, now, room) {
@@ -178,7 +178,7 @@ impl Growth {
     }
 }
 
-/// Why a pool that would help is not asked.
+/// Why no node is requested from a pool that would help.
 fn refusal(pool: &Pool, listings: &Listings, now: Timestamp, room: u32) -> Option<String> {
     let spec = &pool.spec;
     if room == 0 {
@@ -269,15 +269,14 @@ fn reason(before: &Trial, best: &Offer<'_>) -> String {
     format!("capacity for {names}{more}")
 }
 
-/// Time from the request for a node until it takes instances, for the slowest pool; `None` = no pool can provide nodes.
+/// Time from requesting a node until it accepts instances, for the slowest pool; `None` = no pool can provide nodes.
 #[must_use]
 pub fn start_time(state: &ClusterState) -> Option<Duration> {
     let pools = state.pools().filter(|pool| !pool.spec.provider.is_static());
     pools.map(|pool| pool.start_ms.map_or(START_TIME, Duration::from_millis)).max()
 }
 
-/// Replicas that services will need by the time a node requested now could be there. Their forecasts look that far
-/// ahead.
+/// Replicas that services will need by the time a node requested now would be ready. Their forecasts use that horizon.
 pub(super) fn foreseen(state: &ClusterState, now: Timestamp) -> Vec<(ServiceId, u32)> {
     let needs = state.services().filter(|service| !service.deleting).filter_map(|service| {
         let need = service.autoscale.as_ref()?.foreseen.as_ref()?;

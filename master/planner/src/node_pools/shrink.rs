@@ -16,9 +16,9 @@ use skein_master_state::state::ClusterState;
 
 use super::{Listings, NodeOperation, fresh, grow, is_held, quiet, trial::Trial};
 
-/// Number of nodes of one pool that may be leaving at the same time.
+/// Maximum number of concurrent node removals per pool.
 const MOST_LEAVING: u32 = 5;
-/// Number of nodes that are tried in one pass.
+/// Maximum number of nodes tried in one pass.
 const MOST_TRIED: usize = 32;
 
 /// A node that is not needed.
@@ -26,7 +26,7 @@ const MOST_TRIED: usize = 32;
 pub struct Idle {
     pub pool: PoolId,
     pub node: String,
-    /// It is removed after it was not needed for this long, …
+    /// The node is removed after being idle for this long, …
     pub quiet: Duration,
     /// … or immediately, because a user requested fewer nodes.
     pub at_once: bool,
@@ -159,7 +159,7 @@ fn is_per_node(state: &ClusterState, instance: &Instance) -> bool {
     state.spec_of(instance).is_some_and(|spec| spec.mode.is_per_node())
 }
 
-/// Whether the instance can be moved. A job would start again, and local volumes would be lost.
+/// Whether the instance can be moved. Moving would restart a job and lose local volumes.
 fn is_movable(state: &ClusterState, instance: &Instance) -> bool {
     state.spec_of(instance).is_some_and(|spec| !spec.mode.is_job() && !spec.has_local_volumes())
 }

@@ -27,7 +27,7 @@ pub struct Simulated {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SimulatedPool {
     pub name: String,
-    /// Nodes that exist or are on their way.
+    /// Nodes that exist or are being provisioned.
     pub nodes: u32,
     pub asked: u32,
     pub reason: String,

@@ -150,7 +150,7 @@ impl World {
         }
     }
 
-    /// Time passes in small steps; machines start at once.
+    /// Advances time in small steps. Machines start immediately.
     fn live(&mut self, time: Duration) {
         for _ in 0..time.as_secs() {
             self.boot();
@@ -181,7 +181,7 @@ fn a_burst_is_asked_for_once_and_goes_when_it_is_quiet() {
     assert_eq!(world.phases(burst), [], "a burst is waited for");
     world.pass(seconds(2));
     assert_eq!(world.phases(burst), [PoolPhase::Asked; 2]);
-    // The machines take their time, and they are not requested again.
+    // The machines are slow to start, but are not requested again.
     for _ in 0..20 {
         world.pass(seconds(1));
     }
@@ -200,7 +200,7 @@ fn a_burst_is_asked_for_once_and_goes_when_it_is_quiet() {
     assert!(world.cluster.live(web).iter().all(|instance| instance.is_ready()));
 }
 
-/// The forecast of the leader's autoscaler, which is not carried out yet.
+/// Records an autoscaler forecast that has not been acted on yet.
 fn foresee(world: &mut World, service: ServiceId, replicas: u32, after: Duration) {
     let (state, now) = (&world.cluster.state, world.cluster.now);
     let known = state.service(service).expect("a service");
@@ -417,7 +417,7 @@ fn on_pool(world: &mut World, mut spec: ServiceSpec) -> ServiceId {
     let running = world.cluster.live(id);
     assert!(running.iter().all(|instance| instance.node.is_some()));
     if spec.mode.is_job() {
-        // This instance never ends.
+        // This instance never exits.
         return id;
     }
     world.cluster.settle();
@@ -540,7 +540,7 @@ fn what_can_be_made_of_a_call_is_kept_and_what_cannot_is_one_failure() {
     let pool = world.pool(burst);
     assert_eq!((pool.failures, pool.trouble.as_str()), (1, "create: no quota"));
     assert_eq!(world.told("PoolProviderFailed"), 1);
-    // The pause is as long as after one failure.
+    // The backoff is the same as after a single failure.
     world.quota = None;
     world.live(seconds(35));
     assert_eq!(world.phases(burst), [PoolPhase::Joined; 8]);
@@ -630,7 +630,7 @@ fn machines_that_are_only_counted_find_their_records() {
     world.pass(seconds(1));
     world.pass(seconds(2));
     assert_eq!(world.phases(group), [PoolPhase::Asked; 2]);
-    // Only one machine comes, under a name that the provider chose.
+    // Only one machine appears, under a name that the provider chose.
     world.machines.insert(group, BTreeMap::new());
     let machine = Machine {
         provider_id: "aws:///a/i-1".to_owned(),
@@ -645,7 +645,7 @@ fn machines_that_are_only_counted_find_their_records() {
     world.cluster.add_node(description);
     world.pass(seconds(1));
     assert_eq!(world.phases(group), [PoolPhase::Joined, PoolPhase::Asked]);
-    // The other machine never comes, so the requested number has to be reduced.
+    // The other machine never appears, so the requested count has to be reduced.
     for _ in 0..910 {
         world.pass(seconds(1));
     }

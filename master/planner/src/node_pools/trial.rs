@@ -17,7 +17,7 @@ use skein_master_state::{command::CommandKind, state::ClusterState};
 use super::{Listings, fresh};
 use crate::orchestrator::dry_run::DryRun;
 
-/// Plans are cut at a certain size, so placing everything may take several passes.
+/// Plans have a size limit, so placing everything may take several passes.
 const MOST_PASSES: usize = 16;
 
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ impl Trial {
         Self { dry_run: DryRun::new(state, now), joined: 0 }
     }
 
-    /// Adds the machines that are on their way.
+    /// Adds the machines that are being provisioned.
     pub(super) fn welcome(&mut self, state: &ClusterState, listings: &Listings, now: Timestamp) {
         for pool in state.pools() {
             let coming = pool.count(PoolPhase::is_on_its_way);
@@ -42,7 +42,7 @@ impl Trial {
         }
     }
 
-    /// Adds `count` nodes like this, and returns their ids.
+    /// Adds `count` nodes based on the template, and returns their ids.
     pub(super) fn join(&mut self, pool: &Pool, template: &NodeTemplate, count: u32) -> Vec<NodeId> {
         (0..count).filter_map(|_| self.join_one(pool, template)).collect()
     }

@@ -13,7 +13,7 @@ use skein_common::{
 };
 use skein_master_state::state::{ClusterState, Service};
 
-/// What the service still waits for; `None` = everything is there.
+/// The dependencies that the service is still waiting for; `None` = all are satisfied.
 pub(super) fn missing(state: &ClusterState, service: &Service) -> Option<String> {
     let missing: Vec<_> = service.spec.depends_on.iter().filter_map(|each| unmet(state, each)).collect();
     (!missing.is_empty()).then(|| format!("waits for {}", missing.join(" and ")))
@@ -33,7 +33,7 @@ fn unmet(state: &ClusterState, dependency: &Dependency) -> Option<String> {
     }
 }
 
-/// Instances that should run now. Those of an earlier generation are being replaced.
+/// Instances that should run now. Instances of earlier generations are being replaced.
 fn current<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = &'a Instance> {
     let wanted = state.instances_of(service.id).map(AsRef::as_ref);
     wanted.filter(|i| i.desired == Desired::Run && !state.is_out_of_reach(i) && state.is_current(i))
@@ -62,13 +62,13 @@ fn is_healthy(state: &ClusterState, service: &Service) -> bool {
     let ready = current(state, service).filter(is_ready).count();
     let wanted = match service.spec.mode {
         Mode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
-        // The planner keeps one instance for every node that takes part.
+        // The planner keeps one instance on every eligible node.
         Mode::Global | Mode::GlobalJob | Mode::Job { .. } => current(state, service).count().max(1),
     };
     ready >= wanted
 }
 
-/// Whether a job that must complete has failed. Then only a user can let the service start.
+/// Whether a job that must complete has failed. The service then cannot start until a user intervenes.
 pub(super) fn waits_in_vain(state: &ClusterState, service: &Service) -> bool {
     let must_complete =
         service.spec.depends_on.iter().filter(|one| one.condition != DependencyCondition::Started);

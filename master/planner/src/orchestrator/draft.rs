@@ -31,10 +31,10 @@ pub(super) struct Draft<'a> {
     plan: Plan,
     /// Instances that this plan stops or removes.
     changed: BTreeSet<InstanceId>,
-    /// Those of them that are given up because their node is down.
+    /// The subset that is abandoned because its node is down.
     lost: BTreeSet<InstanceId>,
     wake_at: Option<Timestamp>,
-    /// What services still wait for, as far as it has been looked up.
+    /// Cache of the unmet dependencies of each service.
     awaited: BTreeMap<ServiceId, Option<String>>,
 }
 
@@ -62,7 +62,7 @@ impl<'a> Draft<'a> {
         Planned { plan: self.plan, wake_at: self.wake_at }
     }
 
-    /// Whether this plan stops the instance or gives it up.
+    /// Whether this plan stops or abandons the instance.
     pub(super) fn ends(&self, instance: InstanceId) -> bool {
         self.changed.contains(&instance)
     }
@@ -83,12 +83,12 @@ impl<'a> Draft<'a> {
         self.plan.jobs.push(verdict);
     }
 
-    /// Adds a scheduled time that has come.
+    /// Adds a due time of a schedule to the plan.
     pub(super) fn due(&mut self, owner: &Service, due: Timestamp, passed: u32, late: bool) {
         if self.is_full(self.plan.schedules.len()) {
             return;
         }
-        // Ids of services are as random as those of instances.
+        // Service ids are random like instance ids, so the same generator serves both.
         let run = ServiceId::from_random((self.ids)().get());
         let drawn_from = owner.modified_revision;
         self.plan.schedules.push(ScheduleStep { owner: owner.id, drawn_from, due, passed, late, run });
@@ -190,7 +190,7 @@ impl<'a> Draft<'a> {
         self.plan.finish.push(service);
     }
 
-    /// Whether there is no room for another part. If so, the planner runs again at once.
+    /// Whether the plan has reached its size limit. If so, the planner runs again immediately.
     fn is_full(&mut self, parts: usize) -> bool {
         let full = parts >= MAX_PARTS;
         if full {

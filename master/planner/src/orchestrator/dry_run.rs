@@ -19,7 +19,7 @@ use skein_master_state::{
 use super::{Planned, Scope, rebalance};
 use crate::scheduler::RebalanceMove;
 
-/// Number of planner passes after which a dry run is cut.
+/// Maximum number of planner passes in a dry run.
 const MOST_PASSES: usize = 10_000;
 /// Number of planner passes over a restored state: enough to notice that the planner cannot work with it.
 const RESTORE_PASSES: usize = 10;
@@ -103,7 +103,7 @@ impl DryRun {
         Some(Report { node, instance: instance.id, news })
     }
 
-    /// Runs planner and agents in turns, until neither has anything left to do.
+    /// Alternates between planner and agents until neither has anything left to do.
     pub fn settle(&mut self) {
         self.settle_within(MOST_PASSES);
     }
@@ -202,7 +202,7 @@ mod tests {
         let after = restored(&cluster.state, later).unwrap();
         assert_eq!(after.instances().count(), 2, "nothing changes");
 
-        // The backup was made before the planner saw the service.
+        // The backup was taken before the planner saw the service.
         cluster.create(replicated("new", 3));
         let after = restored(&cluster.state, later).unwrap();
         let ready = after.instances().filter(|instance| instance.observed.progress.phase == Phase::Ready);

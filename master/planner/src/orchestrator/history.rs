@@ -19,7 +19,7 @@ use crate::scheduler::BACKOFF_TRUST;
 
 /// Number of terminated instances retained, with their container logs, for a slot that is in use.
 pub const KEPT: usize = 2;
-/// Wait after the first failure in a slot; doubles with each further failure in a row.
+/// Backoff after the first failure in a slot. It doubles with each consecutive failure.
 pub const BACKOFF_START: Duration = Duration::from_secs(10);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(300);
 

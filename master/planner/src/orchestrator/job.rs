@@ -28,7 +28,7 @@ use super::{
     slots::{Hold, Slots, misplaced, suits},
 };
 
-/// Number of nodes that the result of a job names.
+/// Maximum number of nodes listed in a job's result.
 const MOST_NAMED: usize = 10;
 
 pub(super) fn advance<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
@@ -64,8 +64,8 @@ fn go_on<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, run: &JobRun) {
     }
 }
 
-/// Instances that have started may finish until the drain's deadline; others stop at once. An instance that finishes
-/// before the plan is applied stays done, so a later pass decides whether to start its slot again.
+/// Instances that have started may run until the drain's deadline; others stop immediately. An instance that finishes
+/// before the plan is applied stays done, so a later pass decides whether to restart its slot.
 fn leave_drained<'a>(draft: &mut Draft<'a>, slots: &Slots<'a>) {
     for instance in slots.live() {
         let Some(node) = instance.node.filter(|node| node.availability == Availability::Drained) else {
@@ -78,7 +78,7 @@ fn leave_drained<'a>(draft: &mut Draft<'a>, slots: &Slots<'a>) {
     }
 }
 
-/// Ends slots of an earlier run, and slots that are no longer wanted.
+/// Retires slots of an earlier run, and slots that are no longer wanted.
 fn retire<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, wanted: &BTreeSet<Slot>) {
     let held: Vec<_> = slots.held().collect();
     for (slot, hold) in held {
@@ -96,7 +96,7 @@ fn retry_failed<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
     for (slot, hold) in held {
         let Hold::Failed(instance) = hold else { continue };
         let retry = history::retry(&instance, draft.now);
-        // Every failure of the run counts, including restarts in place, however long the instance ran.
+        // Every failure in the run counts, including in-place restarts, regardless of how long the instance ran.
         let failures = slots.failures_before(slot).saturating_add(1);
         draft.set_desired(&instance, Desired::Stop, "");
         slots.create(draft, slot, Retry { failures, ..retry });
@@ -115,7 +115,7 @@ fn wanted(draft: &Draft<'_>, slots: &Slots<'_>) -> BTreeSet<Slot> {
     }
 }
 
-/// Whether a job for every node includes this one: it may start there, or has started.
+/// Whether a global job includes this node: it may start there, or already has.
 fn takes_part(slots: &Slots<'_>, node: &Node) -> bool {
     let may_wait = || node.liveness != Liveness::Down && misplaced(node, &slots.service.spec).is_none();
     match slots.hold(Slot::Node(node.id)) {
@@ -126,7 +126,7 @@ fn takes_part(slots: &Slots<'_>, node: &Node) -> bool {
     }
 }
 
-/// Nodes on which a job for every node did not run although they suit it, and why; empty = none.
+/// Eligible nodes on which a global job did not run, with the reasons; empty = none.
 fn left_out(draft: &Draft<'_>, slots: &Slots<'_>) -> String {
     let spec = &slots.service.spec;
     if spec.mode != Mode::GlobalJob {
@@ -184,12 +184,12 @@ fn verdict(
     Some((JobVerdict::Fail, format!("not completed within {limit} s: {left} of {} left", wanted.len())))
 }
 
-/// Whether the slot ended with exit code 0. Its record may have been removed with its node.
+/// Whether the slot's instance exited with code 0. Its record may have been removed with its node.
 fn is_done(slots: &Slots<'_>, run: &JobRun, slot: Slot) -> bool {
     slots.is_completed(slot) || matches!(slot, Slot::Number(number) if run.done.contains(&number))
 }
 
-/// Failures of the current run: restarts in place, and instances that were given up.
+/// Failures in the current run: in-place restarts and abandoned instances.
 fn failures(slots: &Slots<'_>) -> u64 {
     let of_slot = |hold: Hold<'_>| match hold {
         Hold::Live(instance) | Hold::Completed(instance) | Hold::Failed(instance) => {
@@ -202,7 +202,7 @@ fn failures(slots: &Slots<'_>) -> u64 {
     slots.held().map(|(_, hold)| of_slot(hold)).sum()
 }
 
-/// Stops live instances, keeps the records of ended ones, and removes the service when its time to live is over.
+/// Stops live instances, keeps the records of terminated ones, and removes the service when its TTL expires.
 fn wind_up<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, run: &JobRun) {
     let held: Vec<_> = slots.held().collect();
     for (_, hold) in held {

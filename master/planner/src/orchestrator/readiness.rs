@@ -79,7 +79,7 @@ pub struct Readiness {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
     pub cause: Cause,
-    /// For users.
+    /// Human-readable description.
     pub message: String,
 }
 
@@ -118,7 +118,7 @@ pub fn readiness(state: &ClusterState, service: &Service) -> Readiness {
     } else if service.deleting {
         obstacle(Cause::Deleting, "the service is being deleted".to_owned())
     } else if service.spec.schedule.is_some() {
-        // The runs of a schedule are services of their own.
+        // The runs of a schedule are separate services.
         None
     } else if let Some(run) = &service.job {
         of_job(run)
@@ -144,7 +144,7 @@ fn of_job(run: &JobRun) -> Option<Obstacle> {
     }
 }
 
-/// The rollout does not continue by itself, or was rolled back.
+/// The rollout cannot continue automatically, or was rolled back.
 fn held_up(service: &Service) -> Option<Obstacle> {
     let rollout = service.rollout.as_ref()?;
     let generation = rollout.generation;
@@ -171,7 +171,7 @@ fn dependencies(state: &ClusterState, service: &Service) -> Option<Obstacle> {
     obstacle(if in_vain { Cause::DependencyFailed } else { Cause::WaitingForDependencies }, message)
 }
 
-/// Fewer instances than wanted are Ready with the current spec.
+/// Fewer instances than desired are Ready with the current spec.
 fn instances(state: &ClusterState, service: &Service) -> Option<Obstacle> {
     let all = state.instances_of(service.id).map(AsRef::as_ref);
     let current: Vec<&Instance> = all
@@ -201,8 +201,8 @@ fn instances(state: &ClusterState, service: &Service) -> Option<Obstacle> {
     obstacle(cause, format!("{ready} of {wanted} instances are ready{detail}"))
 }
 
-/// On how many eligible nodes a global service serves, and how many such nodes there are. Other nodes follow when they
-/// return.
+/// The number of eligible nodes on which a global service is serving, and the total number of eligible nodes. Other
+/// nodes catch up when they return.
 fn on_nodes(state: &ClusterState, service: &Service, current: &[&Instance]) -> (usize, usize) {
     let takes = state.nodes().filter(|node| {
         node.liveness == Liveness::Ready
@@ -216,7 +216,7 @@ fn on_nodes(state: &ClusterState, service: &Service, current: &[&Instance]) -> (
     })
 }
 
-/// Whether the instance is Ready, or was to run once and ended successfully.
+/// Whether the instance is Ready, or was meant to run once and exited successfully.
 fn serves(instance: &Instance) -> bool {
     let observed = &instance.observed;
     let is_done = observed.progress.phase == Phase::Stopped && observed.exit_code.unwrap_or(0) == 0;
@@ -228,7 +228,7 @@ fn because(instance: &Instance) -> String {
     texts.into_iter().find(|text| !text.is_empty()).map(|text| format!(": {text}")).unwrap_or_default()
 }
 
-/// All instances run, but the rollout still watches them for failures.
+/// All instances are running, but the rollout is still monitoring them for failures.
 fn watched(service: &Service) -> Option<Obstacle> {
     let rollout = under_way(service)?;
     let message = format!("generation {} is ready and is being monitored for failures", rollout.generation);

@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// The state of services and moves, as their instances show it.
 struct Survey<'a> {
     parties: Vec<ServiceInstances<'a>>,
-    /// Moves under way.
+    /// Moves in progress.
     moving: usize,
     /// More moves may become possible soon.
     unsettled: bool,
@@ -166,14 +166,14 @@ fn is_moving(instance: &Instance) -> bool {
     instance.moves_to.is_some() && progress.attempt == 1 && progress.phase < Phase::Ready
 }
 
-/// Whether the instance lacks nothing but a node. That may last forever, so no run waits for it.
+/// Whether the instance is waiting only for a node. That may last forever, so no run waits for it.
 fn is_homeless(state: &ClusterState, now: Timestamp, instance: &Instance) -> bool {
     let others = state.instances_in(instance.service, instance.slot).filter(|other| other.id != instance.id);
     let is_free = others.filter(|other| !other.lost).all(|other| other.occupies().is_none());
     instance.node.is_none() && instance.not_before <= now && is_free
 }
 
-/// Whether the node will soon be heard again or be Down. Until then, nothing is moved to it or away from it.
+/// Whether the node will soon either send a heartbeat or be marked Down. Until then, nothing is moved to or from it.
 fn is_late(node: &Node) -> bool {
     node.liveness == Liveness::Unknown && node.availability == Availability::Active
 }
@@ -207,7 +207,7 @@ fn budget(service: &Service, ready: usize, moving: usize) -> usize {
     if starts_first(spec) {
         return if missing == 0 { free } else { 0 };
     }
-    // Instances that move stop-first are missing meanwhile. No others may be.
+    // Instances that move stop-first are unavailable during the move. No other instance may be unavailable.
     let others = missing.saturating_sub(moving);
     let most = count(spec.max_unavailable(replicas)).saturating_sub(missing);
     if others == 0 { free.min(most) } else { 0 }

@@ -26,7 +26,7 @@ pub(super) struct RetryFilter<'a> {
     /// `None` = all pending instances are tried.
     services: Option<&'a BTreeSet<ServiceId>>,
     names: BTreeSet<&'a str>,
-    /// From this priority on, an instance may preempt one of these services, because one of their instances became
+    /// Minimum priority at which an instance may preempt one of these services, because one of their instances became
     /// Ready or was created.
     displaces_from: Option<u8>,
     /// Nodes that may have gained free capacity.

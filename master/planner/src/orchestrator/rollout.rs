@@ -50,13 +50,13 @@ pub(super) struct Survey {
     /// Slots whose instance runs the current spec, Ready or not.
     pub(super) updated: usize,
     pub(super) total: usize,
-    /// Slots without an instance that no plan can give one now. They count in `unavailable` only.
+    /// Empty slots that no plan can currently fill. They count only in `unavailable`.
     pub(super) stranded: usize,
     /// Slots that cannot be changed now. They count in none of the other fields.
     pub(super) away: usize,
     /// Number of slots in `away` that are Ready nevertheless.
     serving_away: u32,
-    /// Slots whose successor has been started beside the holder.
+    /// Slots whose successor has been started alongside the holder.
     moving: usize,
 }
 
@@ -65,14 +65,14 @@ enum SlotState {
     Fine,
     /// Its node is unreachable or accepts nothing new, and the instance can run nowhere else. It is updated later.
     Away,
-    /// Its restarts are used up.
+    /// Its restarts are exhausted.
     GivenUp,
-    /// No node has room for it.
+    /// It does not fit on any node.
     Homeless,
     /// Not Ready yet, or being replaced.
     Unsettled,
     Outdated(Candidate),
-    /// Nothing is lost by replacing the instance at once.
+    /// Nothing is lost by replacing the instance immediately.
     ReplaceNow {
         reason: String,
     },
@@ -122,14 +122,15 @@ fn replace<'a>(
     let parallelism = usize::try_from(parallelism).unwrap_or(usize::MAX);
     let (mut unsettled, mut moving) = (survey.unsettled, survey.moving);
     let mut unavailable = survey.unavailable;
-    // A limit that the user set always applies. The default limit only bounds what the rollout itself takes away.
+    // A user-defined limit always applies. The default limit bounds only the disruption caused by the rollout itself.
     let excused = if service.spec.disruption.is_none() { survey.stranded } else { 0 };
     for candidate in survey.candidates {
         let is_busy = if candidate.misplaced { moving >= parallelism } else { unsettled >= parallelism };
         if is_busy || (!candidate.misplaced && updates == 0) {
             continue;
         }
-        // The data binds the successor to the same node. Started beside the old instance, it would wait forever.
+        // The volumes pin the successor to the same node. If it started alongside the old instance, it would wait
+        // forever.
         let follows_data = candidate.misplaced && service.spec.has_local_volumes();
         if start_first && candidate.ready && !follows_data {
             moving += 1;
@@ -153,13 +154,13 @@ fn starts_first(spec: &ServiceSpec, policy: &UpdatePolicy) -> bool {
     policy.order == UpdateOrder::StartFirst && !exclusive
 }
 
-/// Stops the old instance where the new one is Ready, and the new one where it is not wanted (any more).
+/// Stops the old instance once the new one is Ready, and stops the new one if it is no longer wanted.
 fn finish_successions<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
     for (slot, holder, successor) in slots.successions() {
         let ready = successor.is_ready();
         let holder_stays =
             slots.runs_what_it_should(draft, &holder) && must_leave(draft, slots, &holder).is_none();
-        // While the rollout is held up, an instance that must leave its node is replaced by the last good generation.
+        // While the rollout is paused, an instance that must leave its node is replaced by the last good generation.
         let may_be_bad = slots.service.held_generation().is_some()
             && !holder_stays
             && successor.generation != slots.generation(slot);
@@ -219,7 +220,7 @@ fn survey<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) -> Survey {
         let successor = slots.successor(slot);
         survey.moving += usize::from(successor.is_some());
         let standing = match judge(draft, slots, slot, hold) {
-            // The instance serves on the node that it must leave, until another node has room.
+            // The instance keeps serving on the node that it must leave until another node has capacity.
             SlotState::Outdated(Candidate { misplaced: true, ready: true, .. })
                 if successor.is_some_and(|successor| is_homeless(draft, slots, &successor)) =>
             {
@@ -255,8 +256,8 @@ fn survey<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) -> Survey {
         }
         survey.unavailable += usize::from(!available);
     }
-    // The rollout waits for instances that it took away itself. If no instance is left at all, it also waits, and its
-    // deadline reports why.
+    // The rollout waits for the slots that it emptied itself. It also waits if no instance is left at all, and reports
+    // the reason when its deadline passes.
     let awaited = match survey.total {
         0 => survey.stranded,
         _ if homeless > 0 => homeless.min(stranded::taken_away(slots)),
@@ -332,8 +333,8 @@ fn judge_placed(
     }
 }
 
-/// Whether a successor could run on this node only, which accepts nothing new. The instance would be stopped for
-/// nothing.
+/// Whether a successor could run only on this node, which accepts no new instances. Stopping the instance would be
+/// pointless.
 fn is_tied_to_closed(draft: &Draft<'_>, slots: &Slots<'_>, instance: &Record<'_>) -> bool {
     let service = slots.service;
     let Some(node) = instance.node.filter(|node| node.availability == Availability::Paused) else {

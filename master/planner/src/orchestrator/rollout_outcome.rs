@@ -18,7 +18,7 @@ use skein_master_state::command::{RolloutStep, RolloutVerdict};
 
 use super::{draft::Draft, rollout::Survey, slots::Slots};
 
-/// The rollback policy of services that set none: like their updates, but a failed rollback is not rolled back again.
+/// The default rollback policy: the update policy, except that a failed rollback is not rolled back again.
 pub(super) fn rollback_policy(update: UpdatePolicy) -> UpdatePolicy {
     let failure_action = match update.failure_action {
         FailureAction::Rollback => FailureAction::Pause,
@@ -38,7 +38,7 @@ pub(super) fn updates_allowed(
     if rollout.is_held_up() {
         return 0;
     }
-    // The next batch begins when the last one has been Ready for long enough.
+    // The next batch starts when the previous one has been Ready for long enough.
     let pause = policy.delay.max(policy.monitor);
     if let Some(next) = newest_ready(draft, slots).map(|ready| ready + pause)
         && next > draft.now
@@ -136,7 +136,7 @@ fn too_many_failures(
     too_many.then(|| if count == 1 { first } else { format!("{count} instances failed, including: {first}") })
 }
 
-/// What went wrong with an instance of the new generation since the rollout began.
+/// How an instance of the new generation has failed since the rollout started.
 fn failure(instance: &Instance, rollout: &Rollout) -> Option<String> {
     let progress = instance.observed.progress;
     let over = matches!(progress.phase, Phase::Failed | Phase::Rejected);

@@ -56,8 +56,8 @@ fn tick(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule, state: Sc
     }
 }
 
-/// Ends runs of the service's earlier spec if none of their containers runs. Otherwise a run that no node can take
-/// would keep the corrected service from running forever.
+/// Cancels runs of the service's earlier spec if none of their containers is running. Otherwise a run that fits on no
+/// node would block the corrected service forever.
 fn end_outdated_runs(draft: &mut Draft<'_>, service: &Service) {
     let state = draft.state;
     for run in state.active_runs(service.id) {
@@ -72,7 +72,7 @@ fn end_outdated_runs(draft: &mut Draft<'_>, service: &Service) {
     }
 }
 
-/// Whether a run that begins now would have another spec.
+/// Whether a run that started now would have a different spec.
 fn is_outdated(run: &Service, service: &Service) -> bool {
     let now =
         ServiceSpec { name: run.spec.name.clone(), schedule: None, ..ServiceSpec::clone(&service.spec) };
@@ -100,7 +100,7 @@ pub(super) fn replaced_run<'a>(state: &'a ClusterState, run: &Service) -> Option
     earlier.find(|other| runs(other)).map(|other| other.spec.name.as_str())
 }
 
-/// Removes finished runs above the number that is kept.
+/// Removes finished runs beyond the retention limit.
 fn forget_runs(draft: &mut Draft<'_>, service: &Service, schedule: Option<&Schedule>) {
     let (completed, failed) = schedule.map_or((0, 0), |s| (s.keep_completed, s.keep_failed));
     for (phase, keep) in [(JobPhase::Completed, completed), (JobPhase::Failed, failed)] {

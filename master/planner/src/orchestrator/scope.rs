@@ -31,11 +31,11 @@ impl Default for Scope {
 }
 
 impl Scope {
-    /// Nothing has to be looked at.
+    /// The empty scope.
     pub const NOTHING: Self =
         Self::Only { services: BTreeSet::new(), freed: BTreeSet::new(), nodes: BTreeSet::new() };
 
-    /// What these changes can have an effect on.
+    /// The scope that these changes can affect.
     pub fn of<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Self {
         changes.into_iter().fold(Self::NOTHING, |mut scope, change| {
             scope.add(change);
@@ -62,7 +62,7 @@ impl Scope {
             }
             Change::Instance { .. } => {}
             Change::Event(_) => {}
-            // The configuration changed or a rebalancing began. Both affect everything.
+            // The configuration changed or a rebalancing started. Both affect everything.
             Change::Settings(_) => *self = Self::All,
         }
     }
@@ -105,8 +105,8 @@ impl Scope {
     }
 }
 
-/// Whether the planner has to react to the phase of this instance. It ignores the phases on the way to Ready and on the
-/// way to the end, unless the instance was restarted, because a restart may end a rollout.
+/// Whether the planner has to react to this instance's phase. It ignores intermediate startup and shutdown phases
+/// unless the instance was restarted, because a restart may fail a rollout.
 fn matters(instance: &Instance) -> bool {
     use Phase::{Assigned, Creating, Draining, Failed, Pending, Pulling, Ready, Rejected};
     use Phase::{Running, Starting, Stopped, Stopping};

@@ -53,7 +53,7 @@ impl Deref for Record<'_> {
 struct SlotRecord<'a> {
     slot: Slot,
     hold: Hold<'a>,
-    /// Started beside the holder, to replace it.
+    /// Started alongside the holder, to replace it.
     successor: Option<Record<'a>>,
     /// The slot's part of the records.
     range: Range<usize>,
@@ -185,7 +185,7 @@ impl<'a> Slots<'a> {
     }
 
     /// Gives every failed slot a successor, after its backoff. A failure of another generation causes no backoff. A
-    /// slot that has used up its restarts waits for a new generation.
+    /// slot that has exhausted its restarts waits for a new generation.
     pub(super) fn replace_failed(&mut self, draft: &mut Draft<'a>) {
         let held: Vec<_> = self.held().collect();
         for (slot, hold) in held {
@@ -359,15 +359,15 @@ fn give_up_with_node(draft: &mut Draft<'_>, instance: &Record<'_>) {
     }
 }
 
-/// The live instance and the one that was started beside it. Without a live instance, the one that ended last and was
-/// meant to run.
+/// The live instance and the one that was started alongside it. If none is live, the most recently terminated instance
+/// that was meant to run.
 fn holder<'a>(draft: &mut Draft<'_>, records: &[Record<'a>]) -> (Hold<'a>, Option<Record<'a>>) {
     let mut live: Vec<_> =
         records.iter().filter(|instance| instance.is_live() && !draft.loses(instance)).copied().collect();
     let wanted = records.iter().filter(|i| i.desired == Desired::Run && !i.is_live());
     let mut ended: Vec<Record<'a>> = wanted.copied().collect();
     ended.sort_by_key(|instance| (instance.created_revision, instance.id));
-    // The original instance comes first, then the one beside it.
+    // The original instance comes first, then its successor.
     live.sort_by_key(|instance| (instance.created_revision, instance.id));
     let mut live = live.into_iter();
     let hold = match live.next() {
@@ -378,7 +378,7 @@ fn holder<'a>(draft: &mut Draft<'_>, records: &[Record<'a>]) -> (Hold<'a>, Optio
             None => Hold::Free,
         },
     };
-    // These are failed successors, or were left by a plan that was applied in part.
+    // These are failed successors, or leftovers from a partially applied plan.
     ended.into_iter().for_each(|instance| draft.set_desired(&instance, Desired::Stop, ""));
     (hold, live.next())
 }

@@ -25,8 +25,8 @@ use super::{
     slots::{Record, Slots},
 };
 
-/// An instance that has waited this long for a node will not get one soon. Less important instances that make room for
-/// it have stopped by then (Docker's default grace period is 10 s).
+/// An instance that has waited this long for a node will not get one soon. Lower-priority instances preempted for it
+/// have stopped by then (Docker's default grace period is 10 s).
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Whether a rollout is in progress and the instance has waited this long solely for a node.
@@ -59,7 +59,7 @@ pub(super) fn taken_away(slots: &Slots<'_>) -> usize {
             record.created_revision <= since && end(record).is_none_or(|ended| ended > since)
         };
         if let Some(live) = placed().find(|record| record.is_live()) {
-            // After more replacements than are kept, it is unknown how the slot began.
+            // Once there have been more replacements than records are retained, the slot's initial state is unknown.
             let is_known = placed().count() <= KEPT;
             gained += usize::from(is_known && live.created_revision > since && !placed().any(|r| ran(&r)));
         } else {
@@ -70,7 +70,7 @@ pub(super) fn taken_away(slots: &Slots<'_>) -> usize {
     usize::saturating_sub(lost, gained)
 }
 
-/// The revision from which on the instance was no longer wanted.
+/// The revision at which the instance stopped being wanted.
 fn end(instance: &Instance) -> Option<Revision> {
     instance.history.iter().find(|step| step.desired > Desired::Run).map(|step| step.revision)
 }
@@ -81,7 +81,7 @@ fn keeps(instance: &Record<'_>) -> bool {
     !instance.lost && instance.node.is_some_and(takes)
 }
 
-/// Whether the agent has used up the restarts that the service allows. The service then stays as it is until it is
+/// Whether the agent has exhausted the restarts that the service allows. The service then stays as it is until it is
 /// updated, as in Swarm.
 pub(super) fn is_given_up(state: &ClusterState, instance: &Instance) -> bool {
     let Some(restart) = state.spec_of(instance).map(|spec| spec.restart) else { return false };

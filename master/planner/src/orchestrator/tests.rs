@@ -177,7 +177,7 @@ fn how_an_end_is_answered() {
         let live = cluster.live(service);
         assert_eq!(live.len(), usize::from(replaced), "{condition:?} {phase} {exit:?}");
         sound(&cluster);
-        // They ended as intended: scaling to the same count, or planning again, starts nothing.
+        // They exited as intended: scaling to the same count, or planning again, starts nothing.
         assert!(!cluster.step());
     }
 }
@@ -205,7 +205,7 @@ fn a_failing_slot_waits_longer_each_time_and_avoids_the_node() {
         cluster.pass(Duration::from_secs(1));
     }
     cluster.settle();
-    // Two ended records and the live one.
+    // Two terminated records and the live one.
     assert_eq!(cluster.state.instances_of(service).count(), 3);
     cluster.pass(BACKOFF_TRUST);
     let trusted = in_slot(&cluster, service, 1);
@@ -270,7 +270,7 @@ fn global_follows_its_nodes() {
     assert_eq!(cluster.live(service), before);
 }
 
-/// A service whose rollouts need no time.
+/// A service whose rollouts complete without a monitoring period.
 fn unwatched(name: &str, replicas: u32) -> ServiceSpec {
     let mut spec = replicated(name, replicas);
     spec.update.monitor = Duration::ZERO;
@@ -349,7 +349,7 @@ fn a_drain_that_has_had_its_time_stops_what_is_left() {
         cluster.create(web);
         cluster.settle();
         assert_eq!(on_first(&cluster), 2);
-        // Successors find no node.
+        // Successors do not fit on any node.
         cluster.set_availability(cluster.node("n2"), Availability::Paused);
         let id = cluster.node("n1");
         let availability = Some(Availability::Drained);

@@ -159,8 +159,8 @@ fn a_global_service_may_make_others_give_way() {
     spec.placement.priority = 90;
     let log = cluster.create(spec);
     cluster.settle();
-    // One instance at a time, as the disruption limit of the other service says. It comes back as soon as there is
-    // room.
+    // The other service's disruption limit allows one instance at a time. That instance is rescheduled as soon as there
+    // is capacity.
     assert!(cluster.live(log).iter().any(|i| i.is_ready()), "{:?}", cluster.picture(log));
     assert!(cluster.live(low).iter().any(|i| i.node.is_none()), "{:?}", cluster.picture(low));
 }

@@ -30,7 +30,7 @@ pub(super) struct Device {
     pub(super) free: u16,
 }
 
-/// A request with its names as numbers.
+/// A device request with its names interned as numbers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ask {
     pub(super) name: u32,
@@ -119,7 +119,7 @@ impl Bank {
         self.devices.iter().filter(|device| ask.suits(**device)).take(count).count() == count
     }
 
-    /// Number of devices that would suit if they were free.
+    /// Number of devices that would match if they were free.
     pub(super) fn suiting(&self, ask: &Ask) -> usize {
         self.devices.iter().filter(|device| ask.accepts(**device)).count()
     }

@@ -12,7 +12,7 @@ use super::{Group, Item, Scheduler, filter::Refusal, fleet::WHOLE_BUSY, work::Wo
 /// Number of node names given for each reason.
 const MOST_EXAMPLES: usize = 5;
 
-/// What the scheduler sees when it looks for a node for an instance.
+/// How the scheduler evaluates the nodes for an instance.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Explained {
     pub strategy: Strategy,
@@ -30,7 +30,7 @@ pub struct Explained {
 pub struct Removed {
     pub reason: String,
     pub nodes: usize,
-    /// Names of some of them.
+    /// Names of some of these nodes.
     pub examples: Vec<String>,
 }
 

@@ -36,7 +36,7 @@ pub(super) enum Refusal {
     NotAway(String),
     Constraint(String),
     Exclusive(String),
-    /// Its local volumes are on the node of this name.
+    /// Its local volumes are on the node with this name.
     AwayFromData(String),
     /// The node has a stale copy of its local volumes.
     FormerCopy,
@@ -48,7 +48,7 @@ pub(super) enum Refusal {
     Down,
 }
 
-/// Filters whose result cannot change through placements of the same pass.
+/// Static filters: placements in the same pass cannot change their result.
 pub(super) fn standing(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
     liveness(room)
         .or_else(|| availability(room))
@@ -56,7 +56,7 @@ pub(super) fn standing(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
         .or_else(|| constraints(room, need))
 }
 
-/// Filters for resources that fill up while a group is placed.
+/// Filters for resources that are consumed while a group is placed.
 pub(super) fn filling(
     room: &Room<'_>,
     need: &Need<'_>,
@@ -110,7 +110,7 @@ fn resources(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
     room.free().lacking(need.reservation).map(Refusal::Insufficient)
 }
 
-/// `freed`: processes of instances on the node that will have left.
+/// `freed`: the processes of instances that are leaving the node.
 pub(super) fn pids(room: &Room<'_>, need: &Need<'_>, freed: u64) -> Option<Refusal> {
     let most = room.node.description.pids;
     let counted = need.pids > 0 && most > 0;

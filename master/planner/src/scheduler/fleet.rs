@@ -23,7 +23,7 @@ pub(super) struct Room<'a> {
     pub(super) reserved: Resources,
     /// Number of instances that occupy the node.
     pub(super) instances: u32,
-    /// Processes needed by the instances that set a number.
+    /// Sum of the process limits of the instances that set one.
     pub(super) pids: u64,
     pub(super) banks: Vec<Bank>,
 }

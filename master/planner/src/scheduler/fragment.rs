@@ -19,11 +19,11 @@ use super::{
     need::Need,
 };
 
-/// Rarer classes hardly change the expectation.
+/// Rarer classes barely affect the expected value.
 const MOST_CLASSES: usize = 150;
-/// Classes that need many devices get a little more weight, because they are the first that find no node.
+/// Classes that need many devices get slightly more weight, because they are the first to become unschedulable.
 const SIZE_EXPONENT: f64 = 0.25;
-/// Ties go to the emptier node, so that equal needs do not pile up where they cannot grow.
+/// Ties go to the emptier node, so that identical instances do not pile up where they cannot grow.
 const TIE: f64 = 5e-3;
 
 #[derive(Clone, Default)]
@@ -113,7 +113,7 @@ impl Mix {
         after.map_or(f64::INFINITY, |(after, _)| after - self.now[position] - fleet.slack[position] * TIE)
     }
 
-    /// The devices that strand least, and the fragmentation once they are taken.
+    /// The devices that strand the least capacity, and the fragmentation once they are allocated.
     pub(super) fn choose(
         &self,
         room: &Room<'_>,

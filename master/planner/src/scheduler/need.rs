@@ -36,7 +36,7 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Equal for needs that pass the standing filters on the same nodes.
+    /// Equal for requirements that pass the static filters on the same nodes.
     pub(super) fn standing_key(&self) -> String {
         let mut key = String::new();
         for constraint in self.constraints {

@@ -52,7 +52,7 @@ impl<'a> PortBook<'a> {
             })
     }
 
-    /// Takes a port for each spec, or none at all if one of them gets none.
+    /// Allocates a port for each spec, or none at all if any allocation fails.
     pub(super) fn take(
         &mut self,
         address: &'a str,
@@ -90,7 +90,7 @@ fn is_dynamic(spec: &PortSpec) -> bool {
     matches!(spec.publish, Publish::Ingress { .. })
 }
 
-/// Every dynamic port once, beginning at a number that is derived from the id.
+/// Yields every dynamic port once, starting at a number derived from the id.
 fn probes(instance: InstanceId) -> impl Iterator<Item = u16> {
     let offset = u16::try_from(instance.get() % u64::from(DYNAMIC_COUNT)).unwrap_or(0);
     let start = *DYNAMIC_PORTS.start() + offset;

@@ -24,7 +24,7 @@ use super::{Group, Scheduler, device::Bank, filter, fleet::Fleet, need::Need, wo
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preemption {
     pub node: NodeId,
-    /// Least important first.
+    /// Lowest priority first.
     pub victims: Vec<InstanceId>,
 }
 
@@ -37,7 +37,7 @@ struct Candidate<'a> {
     devices: &'a [DeviceShare],
 }
 
-/// What leaving instances free, apart from their devices.
+/// The resources that departing instances free, excluding devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Freed {
     reservation: Resources,
@@ -63,15 +63,15 @@ impl Freed {
 /// Data that all preemptions of one pass share.
 #[derive(Clone, Default)]
 pub(super) struct Preemptions<'a> {
-    /// By position, the least important and youngest first; computed for the first group that needs it.
+    /// By position, lowest priority and youngest first; computed for the first group that needs it.
     candidates: Vec<Vec<Candidate<'a>>>,
-    /// How many more instances of each service may be missing; computed with the candidates.
+    /// How many more instances of each service may be unavailable; computed with the candidates.
     budget: BTreeMap<ServiceId, u32>,
-    /// Victims of this pass, and instances that the plan ends anyway.
+    /// Victims of this pass, and instances that the plan stops anyway.
     gone: BTreeSet<InstanceId>,
-    /// Positions where room is being made, with the highest priority that waits for it.
+    /// Positions where capacity is being freed, with the highest priority that is waiting for it.
     promised: BTreeMap<usize, u8>,
-    /// Lowest priority of all services; looked up when an instance finds no room.
+    /// Lowest priority of all services; looked up when an instance does not fit.
     least_important: Option<u8>,
 }
 
@@ -124,7 +124,7 @@ impl<'a> Scheduler<'a> {
         self.make_victims(&work, threshold, wanted, positions)
     }
 
-    /// The highest priority that can be preempted for this one; `None` when no service is that unimportant.
+    /// The highest priority that this one can preempt; `None` when no service has a low enough priority.
     pub(super) fn yielding(&mut self, priority: u8) -> Option<u8> {
         priority.checked_sub(self.preemption_gap).filter(|most| self.least_important() <= *most)
     }
@@ -161,7 +161,7 @@ impl<'a> Scheduler<'a> {
         while found.len() < wanted {
             let Some(Reverse(key)) = heap.pop() else { break };
             let (_, _, position) = key;
-            // A budget may have been used up since. Then other instances have to go, or none can.
+            // A budget may have been exhausted in the meantime. Then other victims must be chosen, if there are any.
             match self.victims(work, threshold, position) {
                 Some((now, victims)) if now <= key => {
                     found.push(self.evict(position, &victims));
@@ -242,7 +242,7 @@ impl<'a> Scheduler<'a> {
         need.asks.iter().all(|ask| banks.iter().any(|bank| bank.name == ask.name && bank.fits(ask)))
     }
 
-    /// The fewest and least important instances that make room on this node when they leave.
+    /// The smallest set of lowest-priority instances whose preemption frees enough capacity on this node.
     fn victims(&self, work: &Work<'_>, threshold: u8, position: u32) -> Option<(Key, Vec<Candidate<'a>>)> {
         let place = position as usize;
         let room = &self.fleet.rooms[place];
@@ -276,7 +276,7 @@ impl<'a> Scheduler<'a> {
         if !fits {
             return None;
         }
-        // Instances that are not needed stay, the most important first.
+        // Spare the victims that are not needed, highest priority first.
         for number in (0..chosen.len()).rev() {
             let without = freed.without(chosen[number].frees);
             if self.would_fit(&work.need, place, without, devices(&chosen, Some(number))) {
@@ -338,7 +338,7 @@ pub(super) fn priority(state: &ClusterState, instance: &Instance, spec: &Service
     state.service(instance.service).map_or(spec.placement.priority, |s| s.spec.placement.priority)
 }
 
-/// How many more instances of a service may be missing now.
+/// How many more instances of a service may be unavailable now.
 fn budget(state: &ClusterState, service: ServiceId, gone: &BTreeSet<InstanceId>) -> u32 {
     let Some(service) = state.service(service) else { return 0 };
     // The instance of a global service on a node that is down is missing for another reason, perhaps forever.

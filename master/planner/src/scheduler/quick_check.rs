@@ -43,7 +43,7 @@ impl<'a> Scheduler<'a> {
         })
     }
 
-    /// Whether an instance fits once everything has left that is stopping or has a priority of at most `most`.
+    /// Whether an instance would fit without the instances that are stopping or have a priority of at most `most`.
     fn would_take(&self, need: &Need<'_>, position: usize, most: u8) -> bool {
         let there = self.state.instances_on(self.fleet.rooms[position].node.id);
         let (mut freed, mut devices) = (Freed::default(), Vec::new());

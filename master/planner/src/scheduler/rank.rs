@@ -21,7 +21,7 @@ use super::{
     work::Work,
 };
 
-/// From this number of instances on, a heap is cheaper than one scan for each of them.
+/// With this many instances or more, a heap is cheaper than one scan per instance.
 const FEW: usize = 6;
 
 /// How many of the emptiest nodes are tried before all nodes are scanned.

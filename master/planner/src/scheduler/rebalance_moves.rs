@@ -228,7 +228,7 @@ impl<'a> Scheduler<'a> {
         best.map(|(.., found)| found)
     }
 
-    /// A move that makes the load more even, beginning with the fullest node.
+    /// A move that evens out the load, starting with the fullest node.
     fn even(&self, sides: &[ServiceMoves<'_>], field: &NodeLoads, pace: Pace) -> Option<(usize, FoundMove)> {
         let there = Resources::ZERO;
         let mut by_load: Vec<usize> = (0..self.fleet.rooms.len()).filter(|n| self.takes_part(*n)).collect();
@@ -407,7 +407,8 @@ impl<'a> Scheduler<'a> {
         side.seats[seat] = (instance, to, false);
         side.budget -= 1;
         let (from, node) = (self.fleet.rooms[from].node.id, self.fleet.rooms[to].node.id);
-        // The room on the target is taken at once. The room on the source is free only when the instance has gone.
+        // Capacity on the target is reserved immediately. Capacity on the source is freed only once the instance is
+        // gone.
         let _ = self.take(&mut side.work, instance, to);
         RebalanceMove { instance, from, to: node, gain_percent, reason }
     }
@@ -491,7 +492,7 @@ impl SpreadKey {
         }
     }
 
-    /// Half the growth of the sum of squares. To be in no domain is worse than any count.
+    /// Half the increase in the sum of squares. Being in no domain is worse than any count.
     fn change(&self, from: usize, to: usize) -> i64 {
         let (from, to) = (self.domain(from), self.domain(to));
         let count = |domain: u32| self.count.get(&domain).copied().unwrap_or(0);

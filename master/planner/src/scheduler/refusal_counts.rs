@@ -62,7 +62,7 @@ impl Scheduler<'_> {
         text
     }
 
-    /// What the instance needs, but not even the largest node has when it is empty.
+    /// Requirements of the instance that even the largest node cannot meet when it is empty.
     fn limits(&self, work: &Work<'_>) -> Vec<String> {
         let (need, largest) = (&work.need, self.fleet.largest());
         if self.fleet.rooms.is_empty() {

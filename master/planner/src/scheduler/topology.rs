@@ -49,7 +49,7 @@ struct Spread {
     max_skew: u32,
     /// There are fewer domains than required, so the lowest count is taken as zero.
     from_zero: bool,
-    /// How many domains have a given number of instances. Only domains of nodes that pass the standing filters count.
+    /// How many domains have a given number of instances. Only domains of nodes that pass the static filters count.
     sizes: BTreeMap<u32, u32>,
 }
 
@@ -65,7 +65,7 @@ struct Attraction {
     total: u32,
 }
 
-/// Where the services that the rules name have instances, as positions of nodes.
+/// The node positions of the instances of services that the rules refer to.
 pub(super) struct Presence<'s, 'a> {
     pub(super) state: &'a ClusterState,
     pub(super) placed: &'s BTreeMap<ServiceId, Vec<usize>>,
@@ -85,7 +85,7 @@ impl Presence<'_, '_> {
 }
 
 impl Topology {
-    /// `eligible`: positions that pass the standing filters.
+    /// `eligible`: positions that pass the static filters.
     pub(super) fn of(
         need: &Need<'_>,
         service: ServiceId,
@@ -227,7 +227,7 @@ impl Topology {
         frees
     }
 
-    /// Whether the rules over labels let an instance into these domains.
+    /// Whether the label rules allow an instance in these domains.
     pub(super) fn admits(&self, tuple: &[u32]) -> bool {
         let spread = |spread: &Spread| match spread.count.scope {
             Scope::Node => true,
@@ -240,7 +240,7 @@ impl Topology {
         self.spreads.iter().all(spread) && self.affinities.iter().all(near)
     }
 
-    /// Whether the rules over nodes let an instance onto this one.
+    /// Whether the per-node rules allow an instance on this node.
     pub(super) fn admits_node(&self, position: usize, same: u32) -> bool {
         let domain = u32::try_from(position).unwrap_or(NONE);
         self.max_per_node.is_none_or(|most| same < most)
@@ -263,7 +263,7 @@ impl Topology {
             })
     }
 
-    /// Score of the soft rules over labels; larger is better.
+    /// Score of the soft label rules; larger is better.
     pub(super) fn wish(&self, tuple: &[u32]) -> f64 {
         self.wishes(|scope| match scope {
             Scope::Node => None,
@@ -271,7 +271,7 @@ impl Topology {
         })
     }
 
-    /// Score of the soft rules over nodes; larger is better.
+    /// Score of the soft per-node rules; larger is better.
     pub(super) fn wish_node(&self, position: usize) -> f64 {
         self.wishes(|scope| match scope {
             Scope::Node => u32::try_from(position).ok(),
@@ -284,7 +284,7 @@ impl Topology {
         let (mut sum, mut scale) = (0.0, 1.0);
         for preference in &self.preferences {
             if let Some(domain) = domain(preference.scope) {
-                // Nodes without the label form a branch of their own, which is never preferred.
+                // Nodes without the label form a separate branch, which is never preferred.
                 let count = preference.by_domain.get(domain as usize).copied().unwrap_or(u32::MAX >> 8);
                 sum -= scale * f64::from(count);
             }

@@ -18,7 +18,7 @@ pub struct Usage {
     pub memory_bytes: Amount,
     /// In thousandths of a device, by name.
     pub generic: BTreeMap<String, Amount>,
-    /// Share of all devices that is expected to be free but of no use for what usually runs here, in percent.
+    /// Percentage of all devices that is expected to be free but unusable for the typical workload.
     pub stranded_percent: f64,
 }
 

@@ -28,14 +28,14 @@ pub(super) struct Work<'a> {
     pub(super) failures: BTreeMap<u32, u32>,
 }
 
-/// Nodes that pass the standing filters.
+/// Nodes that pass the static filters.
 pub(super) struct EligibleNodes {
     /// In ascending order.
     pub(super) positions: Vec<u32>,
     passes: Vec<bool>,
 }
 
-/// Identifies needs that cost the same everywhere under `balanced`.
+/// Identifies requirements that have the same cost on every node under `balanced`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct ClassKey {
     cpu_millis: u64,
@@ -51,10 +51,10 @@ pub(super) struct Costs {
     seen: usize,
 }
 
-/// Larger groups spread over so many nodes that the image is not worth the search for it.
+/// Larger groups spread over so many nodes that looking for the image is not worthwhile.
 const MOST_WARM: usize = 64;
 
-/// Number of classes kept. Beyond it, all are computed anew.
+/// Maximum number of cached classes. Beyond it, all are recomputed.
 const MOST_COSTS: usize = 512;
 
 impl EligibleNodes {

@@ -110,7 +110,7 @@ fn revoke_token(step: &mut Step<'_>, digest: Digest) -> Answer {
     announce(step, "TokenRevoked", format!("token {} revoked", digest.short()))
 }
 
-/// Returns a token that works now.
+/// Returns the token if it is currently valid.
 fn valid(step: &Step<'_>, digest: Digest) -> Result<Arc<Token>, Rejection> {
     let token = step.state.access.tokens.get(&digest).filter(|token| !token.has_expired(step.state.time));
     token.cloned().ok_or_else(|| {
@@ -135,7 +135,7 @@ fn login(step: &mut Step<'_>, digest: Digest, api: &Arc<Token>) -> Answer {
 }
 
 fn join_node(step: &mut Step<'_>, digest: Digest, node: NodeId, name: &str, key: Digest) -> Answer {
-    // The node did not get the answer to its first call.
+    // The node did not receive the response to its first call.
     if step.state.access.node_keys.get(&node).is_some_and(|known| known.digest == key) {
         return Ok(Outcome::Node(node));
     }
@@ -147,7 +147,7 @@ fn join_node(step: &mut Step<'_>, digest: Digest, node: NodeId, name: &str, key:
         let message = format!("this token is for node {only}, not for {name}");
         return Err(precondition(Precondition::InvalidToken, message));
     }
-    // Otherwise each token for any node could take the place of every node.
+    // Otherwise a token that is not bound to a node could be used to take over any node.
     let owner = step.state.node(node).map(|known| known.description.name.clone());
     if step.state.access.node_keys.contains_key(&node) && owner.is_some_and(|owner| owner != *only) {
         let message = format!(
@@ -232,13 +232,13 @@ fn set_secret(step: &mut Step<'_>, name: &str, new: NewVersion<'_>, create_only:
     Ok(Outcome::Config(new.id))
 }
 
-/// Gives the services that use a secret its newest version, in a rollout.
+/// Rolls out the latest version of a secret to the services that use it.
 fn renew_users(step: &mut Step<'_>, secret: &str) {
     let uses = |one: &&Arc<crate::state::Service>| !one.deleting && one.spec.names_secret(secret);
     let users: Vec<ServiceId> = step.state.services().filter(uses).map(|service| service.id).collect();
     for id in users {
         let Some(spec) = step.state.service(id).map(|service| service.spec.clone()) else { continue };
-        // The spec was accepted before, and a run of a job keeps the version with which it began.
+        // The spec was accepted before, and a job's run keeps the version that it started with.
         let _ = service::update(step, id, None, &spec);
     }
 }
@@ -274,7 +274,8 @@ fn stale_key() -> Rejection {
     )
 }
 
-/// Refuses what was encrypted with a key that was replaced meanwhile, because masters would lose the ability to read it.
+/// Rejects data encrypted with a key that has since been rotated, because the masters would become unable to decrypt
+/// it.
 fn check_cluster_key(step: &Step<'_>, encrypted_with: Option<Digest>) -> Result<(), Rejection> {
     if step.state.access.cluster_key == encrypted_with { Ok(()) } else { Err(stale_key()) }
 }
@@ -302,7 +303,7 @@ fn replace_cluster_key(
         }
         access.cluster_key = Some(new);
         access.unlock_key = unlock_key.cloned();
-        // They would give the new key to those who must not have it.
+        // Master tokens would hand the new key to parties that must not have it.
         access.keep_tokens(|token| !is_new || token.kind != TokenKind::Master);
     });
     if !is_new {
@@ -320,7 +321,7 @@ fn set_unlock_key(step: &mut Step<'_>, unlock_key: Option<&Content>) -> Answer {
     announce(step, "MastersLocked", message.to_owned())
 }
 
-/// The key of a node that was removed no longer works.
+/// Revokes the key of a removed node.
 pub(super) fn forget_node(step: &mut Step<'_>, node: NodeId) {
     if step.state.access.node_keys.contains_key(&node) {
         change(step, |access| drop(access.node_keys.remove(&node)));
@@ -511,7 +512,7 @@ mod tests {
             unlock_key: unlock(new),
         };
         let (first, seven) = (None, Some(Digest([7; 32])));
-        // The key was replaced, or the masters were locked again, after the command was made.
+        // The key was rotated, or the masters were locked again, after the command was created.
         for stale in [replace(seven, &[1], 7, 1), replace(first, &[1], 7, 9)] {
             let before = cluster.state.access().clone();
             assert_eq!(refusal(&run(&mut cluster, stale)), Precondition::StaleKey);
@@ -522,7 +523,7 @@ mod tests {
         assert_eq!((access.cluster_key, access.unlock_key.clone()), (seven, unlock(7)));
         assert_eq!(*access.secrets["shop_db"].newest().unwrap().sealed, [7; 8]);
         assert_eq!(access.tokens.keys().collect::<Vec<_>>(), [&TOKEN], "those for masters end");
-        // What was encrypted with the first key cannot be read any more.
+        // Data encrypted with the first key can no longer be decrypted.
         for stale in [secret(2, 2), lock, replace(first, &[1], 8, 7)] {
             assert_eq!(refusal(&run(&mut cluster, stale)), Precondition::StaleKey);
         }

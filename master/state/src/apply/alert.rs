@@ -114,8 +114,8 @@ fn take(step: &mut Step<'_>, AlertStep { labels, change }: &AlertStep) {
                 value: value.clone(),
                 since: now,
                 fired_at: fires.then_some(now),
-                // The previous end of the alert. If it does not fire again, receivers may still have to be told of that
-                // end.
+                // When the alert was last resolved. If it does not fire again, receivers may still need that
+                // notification.
                 resolved_at: before.and_then(|before| before.resolved_at).filter(|_| !fires),
                 quiet_since: None,
             }

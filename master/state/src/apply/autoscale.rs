@@ -30,7 +30,7 @@ pub(super) fn first(spec: &Arc<ServiceSpec>) -> Kept {
     (with_replicas(spec, begins_with(spec, policy, given)), Some(Arc::new(state)))
 }
 
-/// A changed spec as it is stored. It keeps the current number of replicas where the user does not determine it.
+/// The stored form of an updated spec. It keeps the current replica count unless the user controls it.
 pub(super) fn follow(step: &Step<'_>, service: &Service, spec: &Arc<ServiceSpec>) -> Kept {
     let (Some(given), Some(present)) = (spec.replicas(), service.spec.replicas()) else {
         return (spec.clone(), None);
@@ -43,7 +43,7 @@ pub(super) fn follow(step: &Step<'_>, service: &Service, spec: &Arc<ServiceSpec>
     let decided = acts(&service.spec) && acts(spec) && !service.is_stopped_by_hand();
     let stays = decided || (given == said_before && !service.is_stopped_by_hand());
     let number = match &spec.autoscale {
-        // This also applies when the policy was removed or switched off: the number that it set stays.
+        // This also applies when the policy was removed or disabled: the count that it set is kept.
         _ if stays => present,
         Some(policy) => begins_with(spec, policy, given),
         None => given,
@@ -60,7 +60,7 @@ pub(super) fn follow(step: &Step<'_>, service: &Service, spec: &Arc<ServiceSpec>
     (with_replicas(spec, number), Some(Arc::new(state)))
 }
 
-/// The initial number is within the bounds of the policy. Zero stays zero.
+/// The initial count, clamped to the policy's bounds. Zero stays zero.
 fn begins_with(spec: &ServiceSpec, policy: &AutoscalePolicy, given: u32) -> u32 {
     if given == 0 || !acts(spec) { given } else { given.clamp(policy.min.max(1), policy.max.max(policy.min)) }
 }

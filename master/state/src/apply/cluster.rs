@@ -26,7 +26,7 @@ pub(super) fn form(step: &mut Step<'_>, id: ClusterId, level: Level) -> Answer {
     Ok(Outcome::Cluster(id))
 }
 
-/// The level never falls.
+/// The level never decreases.
 pub(super) fn raise_level(step: &mut Step<'_>, level: Level) -> Answer {
     if level > step.state.level {
         step.state.level = level;

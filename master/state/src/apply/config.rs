@@ -75,7 +75,7 @@ pub(super) fn resolve(state: &ClusterState, spec: &Arc<ServiceSpec>) -> Result<A
     for (position, route) in resolved.routes.iter_mut().enumerate() {
         let Some(tls) = &mut route.tls else { continue };
         let field = format!("spec.routes[{position}].tls");
-        // A private key belongs into a secret. A config of the same name is the older place for it.
+        // A private key belongs in a secret. A config with the same name is the legacy location.
         let mut resolve = |part: &mut ConfigRef, field: String| {
             let id = secret(&part.config).or_else(|| config(&part.config));
             part.id = found(&part.config, "config or secret", id, field);

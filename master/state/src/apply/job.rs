@@ -46,7 +46,7 @@ pub(super) fn keep_result(step: &mut Step<'_>, id: InstanceId) {
     let Some(instance) = step.state.instance(id).cloned() else { return };
     let Some(service) = step.state.service(instance.service).cloned() else { return };
     let (Some(run), Slot::Number(slot)) = (&service.job, instance.slot) else { return };
-    // Results of the other instances have already been passed on to their successors.
+    // Results of the other instances have already been carried over to their successors.
     let counts = instance.desired == Desired::Run && !instance.lost;
     if instance.generation != run.generation || !counts {
         return;

@@ -93,8 +93,8 @@ fn join(step: &mut Step<'_>, id: NodeId, description: &NodeDescription, incarnat
     rebalance::welcome(step, id, "joined");
 }
 
-/// The same machine has a new id. The decisions of users about the node and its local volumes are kept. Its instances
-/// are replaced.
+/// The same machine has a new id. User settings for the node and its local volumes are kept. Its instances are
+/// replaced.
 fn succeed(step: &mut Step<'_>, before: &Node, id: NodeId, description: &NodeDescription, incarnation: u64) {
     forget_instances(step, before.id);
     step.state.move_homes(before.id, id);
@@ -217,8 +217,8 @@ fn waits_for(slot: skein_common::instance::Slot, node: NodeId) -> bool {
     slot == skein_common::instance::Slot::Node(node)
 }
 
-/// A node can be deleted when it is Down and has no live instances. Those of global services do not count, because they
-/// end with the node.
+/// A node can be deleted when it is Down and has no live instances. Instances of global services do not count, because
+/// they are removed with the node.
 fn check_idle(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
     let name = &node.description.name;
     if node.liveness != Liveness::Down {

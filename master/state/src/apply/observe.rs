@@ -117,7 +117,7 @@ fn gone(step: &mut Step<'_>, instance: &Instance) {
     tell(step, &instance.observed, &ended);
 }
 
-/// Creates events for changes that matter to users. Changes that a user asked for cause none.
+/// Emits events for changes that matter to users. Changes that a user requested emit none.
 fn tell(step: &mut Step<'_>, before: &Observed, instance: &Instance) {
     let now = instance.observed.progress;
     if instance.desired != Desired::Run || before.progress == now {
@@ -157,7 +157,7 @@ fn tell_readiness(step: &mut Step<'_>, before: &Observed, instance: &Instance) {
     step.instance_event(severity, reason, instance, message);
 }
 
-/// Reports a problem of the node while the instance itself is well.
+/// Reports a node-level problem while the instance itself is healthy.
 fn tell_warning(step: &mut Step<'_>, before: &Observed, instance: &Instance) {
     let now = &instance.observed;
     let is_new = now.warns && !(before.warns && before.message == now.message);

@@ -183,8 +183,8 @@ fn assign(instance: &mut Instance, node: NodeId, ports: &[PortBinding], devices:
     }
 }
 
-/// Whether an instance of the slot may still run, or its volumes are being written. This happens when the plan was made
-/// while its node was down, and the node has come back since, or before the masters stopped the slot.
+/// Whether an instance of the slot may still be running, or its volumes are being written. This happens when the plan
+/// was computed while the node was down and the node has since returned, or before the masters stopped the slot.
 fn is_occupied(state: &ClusterState, service: ServiceId, slot: Slot, beside: Option<InstanceId>) -> bool {
     let mut others = state.instances_in(service, slot).filter(|other| Some(other.id) != beside);
     others.any(|other| other.occupies().is_some() && !other.lost)

@@ -71,8 +71,7 @@ pub(super) fn update(
             ),
         ));
     }
-    // After a change of the settings, the provider is tried again at once, so that the user sees whether the change
-    // helped.
+    // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
     let pool = Pool { spec: spec.clone(), failures: 0, retry_at: None, ..pool };
     put(step, pool);
     tell(step, Severity::Info, "PoolChanged", format!("pool {} changed", spec.name));
@@ -137,7 +136,7 @@ pub(super) fn delete(step: &mut Step<'_>, id: PoolId, expected: Option<Revision>
     Ok(Outcome::Done)
 }
 
-/// These are conclusions of a controller, so steps that no longer fit are skipped.
+/// The steps come from a controller, so stale ones are skipped rather than rejected.
 pub(super) fn steps(step: &mut Step<'_>, steps: &[PoolStep]) -> Answer {
     for one in steps {
         let Some(mut pool) = step.state.pool(one.pool).map(|pool| Pool::clone(pool)) else { continue };
@@ -148,7 +147,7 @@ pub(super) fn steps(step: &mut Step<'_>, steps: &[PoolStep]) -> Answer {
     Ok(Outcome::Done)
 }
 
-/// `None` = the step no longer fits, and nothing was changed.
+/// `None` = the step is stale, and nothing was changed.
 fn advance(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     match &one.change {
         PoolChange::Ask => ask(step, pool, one),
@@ -231,7 +230,7 @@ fn join(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Opt
     let (took, again) = (now.since(record.asked_at), record.phase == PoolPhase::Joined);
     // If the node was deleted by a user and has come back, the machine has a new node.
     let has_lost = again && record.node.is_none_or(|known| step.state.node(known).is_none());
-    // The machine was given up but has joined after all. It may already run instances, so it is kept.
+    // The machine was abandoned but has joined after all. It may already run instances, so it is kept.
     let is_late = record.phase == PoolPhase::Deleting && record.node.is_none();
     if !record.phase.is_on_its_way() && !has_lost && !is_late {
         return None;

@@ -39,7 +39,7 @@ pub fn next(now: Progress, desired: Desired, input: Input) -> Next {
     let is_over = now.phase.is_terminal();
     match (input, desired) {
         (Input::NodeRemoved, _) | (Input::Gone, Desired::Remove) => Next::Forgotten,
-        // The instance never started, so no agent will report its end.
+        // The instance never started, so no agent will report its termination.
         (Input::Unwanted, _) if now.phase == Phase::Pending => Next::Forgotten,
         (Input::Placed, _) if now.phase == Phase::Pending => to(now, Phase::Assigned),
         (Input::Reported(progress), _) if !is_over && progress > now => Next::Becomes(progress),

@@ -25,7 +25,7 @@ pub(super) fn apply(step: &mut Step<'_>, command: &RecoveryCommand) -> Answer {
     let settings = Settings::clone(&step.state.settings);
     match command {
         RecoveryCommand::Open { backup_created_at } => {
-            // Masters that do not know recoveries cannot be added.
+            // Masters that do not support recovery cannot be added.
             step.state.level = step.state.level.max(Level::SECOND);
             let recovery = Recovery { backup_created_at: *backup_created_at, since: step.state.revision };
             let recovery = Some(recovery);

@@ -50,7 +50,7 @@ pub(super) fn record(state: &mut ClusterState, command: &Command, outcome: &Resu
     }
 }
 
-/// The object that the answer to this command contains, in its current state.
+/// The object contained in the response to this command, in its current state.
 fn written(state: &ClusterState, kind: &CommandKind, outcome: &Outcome) -> Option<WrittenObject> {
     match outcome {
         Outcome::Service(id) => state.services.get(id).cloned().map(WrittenObject::Service),

@@ -29,7 +29,7 @@ pub(super) fn begin(
     is_rollback: bool,
 ) -> Service {
     let (at, generation) = (step.state.time, Generation(service.generation.0 + 1));
-    // An automatic rollback must not return to a generation whose rollout was never complete.
+    // An automatic rollback must not return to a generation whose rollout never completed.
     let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_under_way());
     let from = unfinished.map_or(service.generation, |rollout| rollout.from);
     let mut kept = service.kept.clone();
@@ -111,13 +111,13 @@ pub(super) fn control(
     Ok(Outcome::Service(id))
 }
 
-/// The target of a rollback when the user names no generation.
+/// The rollback target when the user does not specify a generation.
 fn before(service: &Service) -> Option<Generation> {
     let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_under_way());
     unfinished.map(|rollout| rollout.from).or_else(|| service.kept.last().copied())
 }
 
-/// `failure`: the reason for an automatic rollback; `None` = a user asked for it.
+/// `failure`: the reason for an automatic rollback; `None` = a user requested it.
 fn go_back(step: &mut Step<'_>, service: &Service, to: Generation, failure: Option<&str>) -> Answer {
     let name = &service.spec.name;
     let kept = step.state.spec(service.id, to).filter(|_| service.kept.contains(&to));

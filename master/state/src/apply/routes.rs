@@ -51,7 +51,7 @@ pub(super) fn check(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> 
     Ok(())
 }
 
-/// Services on this port whose `proxy_from` differs from that of the spec.
+/// Services on this port whose `proxy_from` differs from the spec's.
 fn hears_others(state: &ClusterState, spec: &ServiceSpec, listen: u16) -> impl Iterator<Item = ServiceId> {
     let ranges = &spec.balance.proxy_from;
     let is_same = move |other: &[Cidr]| {
@@ -63,7 +63,7 @@ fn hears_others(state: &ClusterState, spec: &ServiceSpec, listen: u16) -> impl I
     state.sharing(listen).map(|(owner, _)| owner).filter(hears)
 }
 
-/// Refuses a config that contains no certificate at all. The balancers find out whether a certificate can be used.
+/// Rejects a config that contains no certificate at all. The balancers determine whether a certificate is usable.
 fn check_certificates(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
     let mut violations = Vec::new();
     for (position, route) in spec.routes.iter().enumerate() {
@@ -189,7 +189,7 @@ mod tests {
         let refused = cluster.apply(delete.clone()).outcome.unwrap_err().to_string();
         assert_eq!(refused, "config cert is used by service shop");
         let id = ServiceId::from_random(1);
-        // A service does not conflict with its own routes, and routes that it gives up are free at once.
+        // A service does not conflict with its own routes, and routes that it releases are free immediately.
         let moved = routed("shop", Some(443), &[("shop.example", 81, false)]);
         let updated = cluster.apply(CommandKind::UpdateService { id, expected: None, spec: Arc::new(moved) });
         assert!(updated.outcome.unwrap_err().to_string().contains("81/tcp is published by service other"));

@@ -75,7 +75,7 @@ pub(super) fn conclude(step: &mut Step<'_>, due: &ScheduleStep) {
                 let _ = delete(step, *run, None);
             }
         }
-        // Apparently the runs never end. Further ones would only use up more and more resources.
+        // The runs apparently never finish. Starting more would only consume more resources.
         (Concurrency::Allow, Some(_)) if active.len() >= MOST_RUNS => {
             let message =
                 format!("run of {} due at {} skipped: {MOST_RUNS} still run", owner.spec.name, due.due);

@@ -168,7 +168,7 @@ pub(super) fn check_no_run(state: &ClusterState, service: &Service) -> Result<()
     ))
 }
 
-/// Refuses dependency cycles, because their services would wait forever.
+/// Rejects dependency cycles, because their services would wait forever.
 fn check_no_circle(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
     for (position, dependency) in spec.depends_on.iter().enumerate() {
         let mut seen = BTreeSet::new();

@@ -462,7 +462,7 @@ fn readiness_moves_forward_within_a_phase_and_is_told() {
         (Phase::Running, 0, (false, 0)),
         (Phase::Ready, 0, (true, 0)),
         (Phase::Ready, 1, (false, 1)),
-        // Late and repeated reports.
+        // Late and duplicate reports.
         (Phase::Ready, 0, (false, 1)),
         (Phase::Ready, 1, (false, 1)),
         (Phase::Ready, 4, (true, 4)),
@@ -676,7 +676,7 @@ fn an_instance_keeps_its_story() {
     told(1, Phase::Ready);
     told(2, Phase::Assigned);
     told(2, Phase::Ready);
-    // A repeated report is not a new step.
+    // A duplicate report is not a new step.
     told(2, Phase::Ready);
     let instance = cluster.state.instance(id).unwrap();
     let steps: Vec<_> =

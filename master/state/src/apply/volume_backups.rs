@@ -31,13 +31,13 @@ pub(super) fn apply(step: &mut Step<'_>, command: &VolumeCommand) -> Answer {
     let is_news = matters(&known) != matters(&next);
     put(step, id, slot, next);
     if is_news {
-        // Makes the planner look at the service, and the balancers learn its endpoints.
+        // Triggers planning for the service and an endpoint update for the balancers.
         step.put_service(Service::clone(&service));
     }
     Ok(Outcome::Service(id))
 }
 
-/// Returns what is known after the change.
+/// Returns the updated backup record.
 fn follow(
     step: &mut Step<'_>,
     service: &Service,
@@ -57,7 +57,7 @@ fn follow(
             ReplicaBackups { failure: Some(failure(step, known.failure.as_ref(), reason)), ..known }
         }
         VolumeChange::Stop { cause } => {
-            // A restore that failed can only be repeated, because the volumes may be incomplete.
+            // A failed restore can only be retried, because the volumes may be incomplete.
             let is_in_the_way = |present: &StopCause| present.is_under_way() || *cause == StopCause::Backup;
             if known.stopped_for.as_ref().is_some_and(is_in_the_way) {
                 let message =
@@ -96,7 +96,7 @@ fn follow(
     })
 }
 
-/// The replica runs again if its volumes are as they were.
+/// The replica resumes if its volumes are unchanged.
 fn restore_failed(
     step: &mut Step<'_>,
     service: &Service,
@@ -106,7 +106,7 @@ fn restore_failed(
     unchanged: bool,
 ) -> ReplicaBackups {
     let Some(StopCause::Restore { backup, volumes, node, lost, .. }) = known.stopped_for else {
-        // It was released meanwhile.
+        // The replica was released in the meantime.
         return known;
     };
     let is_whole = unchanged && !known.incomplete;
@@ -119,7 +119,7 @@ fn restore_failed(
     ReplicaBackups { stopped_for, failed_restore, incomplete: !is_whole, ..known }
 }
 
-/// The replica goes on with this node, and leaves a former copy of its volumes behind.
+/// The replica resumes on this node, and leaves a stale copy of its volumes behind.
 fn settle(
     step: &mut Step<'_>,
     service: &Service,
@@ -142,7 +142,7 @@ fn settle(
     ReplicaBackups { unread, former_copies, ..known }
 }
 
-/// The backup that a replica has yet to read after it was stopped for this.
+/// The backup that the replica still has to load after being stopped for this cause.
 fn unread(cause: &StopCause) -> Option<String> {
     match cause {
         StopCause::Restore { backup, volumes, .. } if volumes.is_empty() => Some(backup.clone()),

@@ -26,8 +26,7 @@ const FIRST_CONFIG_BYTES: usize = 500 * 1024;
 const FIRST_PORTS: usize = 64;
 
 impl Command {
-    /// The same command for masters of this level: without details that they do not know, and that it makes sense
-    /// without.
+    /// Adapts the command for masters at this level by stripping optional details that they do not support.
     #[must_use]
     pub fn for_level(mut self, level: Level) -> Self {
         if level >= Level::SECOND {
@@ -39,7 +38,7 @@ impl Command {
         match &mut self.kind {
             // A service that may sleep then sleeps until it gets requests, as in version 0.1.
             CommandKind::ScaleService { stops, .. } => *stops = false,
-            // The node is refused until its old record is removed, or until the level has risen.
+            // The node is rejected until its old record is removed or the level is raised.
             CommandKind::RegisterNode { replaces, .. } => *replaces = None,
             CommandKind::Observe { reports } => {
                 for report in reports {
@@ -90,7 +89,7 @@ fn level_of_kind(kind: &CommandKind) -> Level {
         CommandKind::Observe { reports } => {
             second_if(reports.iter().any(|report| has_new_details(&report.news)))
         }
-        // These are proposed only after all masters have said that they support the level in them.
+        // These are proposed only after all masters have reported that they support the level in the command.
         CommandKind::FormCluster { id: _, level: _ } | CommandKind::RaiseLevel { level: _ } => Level::FIRST,
         CommandKind::DeleteService { id: _, expected: _ }
         | CommandKind::ControlRollout { id: _, expected: _, control: _ }
@@ -216,7 +215,7 @@ mod tests {
             (CommandKind::Access(AccessCommand::SetUser { user: Arc::new(user) }), Level::SECOND),
         ] {
             assert_eq!(required(kind.clone()), level, "{kind:?}");
-            // None of this can be left out without changing what the user asked for.
+            // None of this can be omitted without changing what the user requested.
             let command = Command::by(Actor::User, kind);
             assert_eq!(command.clone().for_level(Level::FIRST), command);
         }

@@ -25,7 +25,7 @@ impl CommandKind {
                 | AccessCommand::CreateToken { .. }
                 | AccessCommand::SetSecret { .. },
             ) => true,
-            // Scaling may free resources, and a rollout may have to go back.
+            // Scaling may free resources, and a rollout may have to be rolled back.
             Self::FormCluster { .. }
             | Self::RaiseLevel { .. }
             | Self::CompareStates { .. }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub enum Precondition {
     #[default]
     Other,
-    /// The service must not be on its way out.
+    /// The service must not be in the process of being deleted.
     BeingDeleted,
     /// The field, or the whole object, can never change.
     Immutable,
@@ -25,17 +25,17 @@ pub enum Precondition {
     OutOfBounds,
     /// There must be fewer objects, or smaller ones.
     LimitReached,
-    /// Nothing may need the object.
+    /// The object must not be in use.
     InUse,
     /// An earlier operation must have finished.
     Busy,
-    /// The service must have an autoscale policy, and it must have been looked at.
+    /// The service must have an autoscaling policy that has been evaluated.
     NotAutoscaled,
     /// The services must be as they were when the plan was made.
     StalePlan,
     /// No other node may have the same name or data directory.
     NodeConflict,
-    /// The token must be known, of the right kind, not expired and not used up.
+    /// The token must be known, of the right kind, and neither expired nor exhausted.
     InvalidToken,
     /// The content must have been encrypted with the current cluster key.
     StaleKey,
@@ -61,7 +61,7 @@ impl Precondition {
         Self::StaleKey,
     ];
 
-    /// As the API names it; never changes.
+    /// The stable name used in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -22,7 +22,7 @@ use skein_common::{
 use super::{CommandKind, Rejection};
 use crate::access::AccessCommand;
 
-/// The limit for a service's spec, too.
+/// The same limit applies to a service's spec.
 const MAX_REPLICAS: u32 = 100_000;
 /// Larger amounts are not plausible, and their sums could overflow: 1 EiB, 10^12 cores.
 const MAX_MEMORY_BYTES: u64 = 1 << 60;
@@ -54,7 +54,7 @@ impl CommandKind {
             Self::ConfigureAlerts { config, .. } => alert_config(config),
             Self::CreateSilence { silence: one } => silence(one),
             Self::Access(AccessCommand::SetUser { user }) => user.violations(),
-            // Users choose nothing here that could be invalid by itself.
+            // These contain no user input that can be invalid independently of the state.
             Self::FormCluster { .. }
             | Self::RaiseLevel { .. }
             | Self::CompareStates { .. }
@@ -236,7 +236,7 @@ mod tests {
         }
     }
 
-    /// The last release wrote these to the log, with these answers.
+    /// The previous release wrote these entries to the log, with these responses.
     #[test]
     fn old_entries_are_refused_as_they_were() {
         use crate::{Command, command::Actor, testing::Cluster};

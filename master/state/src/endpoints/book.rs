@@ -22,7 +22,7 @@ const GONE_MAX: usize = 1024;
 /// The numbers are valid for one leader only.
 #[derive(Debug, Default)]
 pub struct EndpointBook {
-    /// Number of the newest entry.
+    /// Number of the latest entry.
     number: u64,
     services: BTreeMap<ServiceId, Entry>,
     by_number: BTreeMap<u64, ServiceId>,
@@ -42,13 +42,13 @@ struct Entry {
 pub struct ToldEndpoints {
     term: u64,
     generation: u64,
-    /// Number of the newest entry that has been sent.
+    /// Number of the latest entry that has been sent.
     number: u64,
     /// Labels of the agent's node.
     labels: BTreeMap<String, String>,
-    /// Messages that the agent has not confirmed yet, each with the newest entry that it contains.
+    /// Messages that the agent has not confirmed yet, each with the latest entry that it contains.
     unheard: VecDeque<(u64, u64)>,
-    /// The newest message that the agent has confirmed.
+    /// The latest message that the agent has confirmed.
     heard: u64,
 }
 

@@ -138,7 +138,7 @@ fn weights_go_by_labels_of_nodes_and_change_without_a_restart() {
     assert_eq!(cluster.live(web).iter().map(|instance| instance.id).collect::<Vec<_>>(), before);
 }
 
-/// Runs the planner and the agents in turns while time passes.
+/// Alternates between planner and agents while time advances.
 fn roll(cluster: &mut Cluster) {
     for _ in 0..200 {
         cluster.settle();

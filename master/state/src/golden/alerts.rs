@@ -129,7 +129,7 @@ fn commands_load() {
     assert_eq!(loaded, expected);
 }
 
-/// This field was added later: alerts of which it is unknown whether the receiver got the notification.
+/// This field was added later. It lists alerts whose notification may or may not have reached the receiver.
 #[test]
 fn doubts_load() {
     let mut pass = pass();

@@ -26,7 +26,7 @@ fn changes() -> Vec<VolumeChange> {
     ]
 }
 
-/// What the first file does not have.
+/// Changes that the first golden file does not contain.
 fn more_changes() -> Vec<VolumeChange> {
     let (backup, node, lost) = ("b".to_owned(), NodeId::from_random(11), Some(NodeId::from_random(12)));
     let move_away = StopCause::Restore { backup, volumes: Vec::new(), node, lost, problem: String::new() };

@@ -11,7 +11,7 @@ use crate::{
     testing::{Cluster, global, node, replicated, with_image},
 };
 
-/// What the agents of this cluster say that they hold.
+/// The instances that this cluster's agents report.
 fn held(cluster: &Cluster) -> Vec<HeldInstance> {
     let of_node = |node: &Arc<Node>| {
         let update = SentAssignments::new(node.id, 1).everything(&cluster.state, &Drains::default());

@@ -17,7 +17,7 @@ use skein_common::{
 use super::Service;
 use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, MAX_DECISIONS, Step};
 
-/// Maximum number of changes that are remembered. It exceeds the number of changes in any period of a policy.
+/// Maximum number of retained changes. It exceeds the number of changes in any period of a policy.
 const MAX_STEPS: usize = 256;
 /// Longer than any period or cooldown of a policy.
 const STEPS_KEPT: Duration = Duration::from_secs(24 * 3600);
@@ -36,13 +36,13 @@ pub struct AutoscaleState {
     pub given: u32,
     /// The service has no instances and starts with the first request.
     pub asleep: bool,
-    /// A user has scaled the service to 0, and its policy waits although it allows 0.
+    /// A user has scaled the service to 0, which suspends its policy even though the policy allows 0.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
-    /// All changes of the number, by the autoscaler or by users, oldest first.
+    /// All changes to the replica count, by the autoscaler or by users, oldest first.
     pub steps: VecDeque<Step>,
     pub burst: Option<Burst>,
-    /// The number that a user set by hand.
+    /// The replica count that a user set manually.
     pub floor: Option<ManualFloor>,
     /// The last decision that changed anything.
     pub last: Option<Arc<DecisionRecord>>,
@@ -52,14 +52,14 @@ pub struct AutoscaleState {
     pub foreseen: Option<ForeseenNeed>,
 }
 
-/// A number that a user sets within the bounds of the policy is a minimum for a while (one down window).
+/// A manually set replica count within the policy's bounds. It acts as a minimum for one scale-down window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManualFloor {
     pub replicas: u32,
     pub until: Timestamp,
 }
 
-/// The past demand of a service at low resolution. Forecasts use it, also for a policy that is added later.
+/// The past demand of a service at low resolution. Forecasts use it, even for a policy that is added later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemandHistory {
     pub metric: Metric,
@@ -78,7 +78,7 @@ impl AutoscaleState {
         Self { given: replicas, ..Self::default() }
     }
 
-    /// Records a change of the number.
+    /// Records a change to the replica count.
     pub(crate) fn step(&mut self, at: Timestamp, from: u32, to: u32) {
         let by = i64::from(to) - i64::from(from);
         if by == 0 {

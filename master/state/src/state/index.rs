@@ -44,7 +44,7 @@ fn ingress_ports(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, u16)> {
     })
 }
 
-/// Names of the services that this one must be kept away from.
+/// Names of the services to which this one has an anti-affinity.
 fn repelled(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let away = spec.placement.affinities.iter().filter(|affinity| affinity.is_required_away());
     away.map(|affinity| affinity.service.as_str())
@@ -218,7 +218,7 @@ impl ClusterState {
         self.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key).collect()
     }
 
-    /// Only for slots with backups. Masters of earlier versions have no record of them, nor of former copies.
+    /// Only for slots with backups. Masters of earlier versions track neither backups nor stale copies.
     fn note_former_copy(&mut self, slot: (ServiceId, Slot), node: NodeId) {
         if let Some(known) = self.backups.get_mut(&slot) {
             Arc::make_mut(known).former_copies.insert(node);
@@ -228,7 +228,7 @@ impl ClusterState {
     /// The node's instances must have been deleted before.
     pub(crate) fn drop_node(&mut self, id: NodeId) -> Option<Arc<Node>> {
         let node = self.nodes.remove(&id)?;
-        // The local volumes of the node are lost. If it comes back with them, they are old.
+        // The node's local volumes are lost. If it rejoins with them, they are stale.
         for slot in self.slots_at_home(id) {
             self.note_former_copy(slot, id);
         }

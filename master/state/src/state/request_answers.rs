@@ -25,7 +25,7 @@ use crate::alerts::Alerts;
 /// Maximum size of all stored objects, measured as text.
 pub const MAX_WRITTEN_BYTES: usize = 16 << 20;
 
-/// An object as one write request left it.
+/// An object as written by one request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WrittenObject {
     Service(Arc<Service>),
@@ -89,7 +89,7 @@ impl WrittenObjects {
         if let Some((bytes, _)) = self.objects.remove(request) {
             self.bytes -= bytes;
         }
-        // The answers to the oldest requests are removed first, so their ids are at the front.
+        // The responses to the oldest requests are removed first, so their ids are at the front.
         while self.order.front().is_some_and(|oldest| !self.objects.contains_key(oldest)) {
             self.order.pop_front();
         }
@@ -104,8 +104,8 @@ impl ClusterState {
         Self { written: WrittenObjects::default(), ..self.clone() }
     }
 
-    /// This state with the object of a remembered request as the request left it. It is only for display, because its
-    /// indexes are not updated. `None` when the object is no longer stored.
+    /// This state with the object of a recorded request as that request wrote it. The result is for display only,
+    /// because its indexes are not updated. `None` when the object is no longer stored.
     #[must_use]
     pub fn as_written(&self, request: &str) -> Option<Self> {
         let (_, object) = self.written.objects.get(request)?;

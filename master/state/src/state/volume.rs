@@ -97,13 +97,13 @@ impl ClusterState {
         there.filter_map(|(key, _)| with_names(*key)).collect()
     }
 
-    /// What is known about the backups of a slot.
+    /// The backup record of a slot.
     #[must_use]
     pub fn backups_of(&self, service: ServiceId, slot: Slot) -> ReplicaBackups {
         self.backups.get(&(service, slot)).map(|known| ReplicaBackups::clone(known)).unwrap_or_default()
     }
 
-    /// Whether the slot has yet to get the data of a backup.
+    /// Whether the slot's data has yet to be restored from a backup.
     #[must_use]
     pub fn lacks_data(&self, service: ServiceId, slot: Slot) -> bool {
         self.backups.get(&(service, slot)).is_some_and(|known| known.lacks_data())
@@ -123,7 +123,7 @@ impl ClusterState {
         })
     }
 
-    /// All slots that have yet to read a backup, and run.
+    /// All running slots that have yet to load a backup.
     pub fn unread_slots(&self) -> impl Iterator<Item = (ServiceId, Slot)> {
         let waits = |known: &ReplicaBackups| known.unread.is_some() && known.stopped_for.is_none();
         self.backups.iter().filter(move |(_, known)| waits(known)).map(|(key, _)| *key)

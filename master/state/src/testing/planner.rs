@@ -38,7 +38,7 @@ impl Cluster {
         self.plan_out_with(Self::plan);
     }
 
-    /// Runs the planner and the agents in turns until neither has anything left to do.
+    /// Alternates between planner and agents until neither has anything left to do.
     pub fn settle(&mut self) {
         self.settle_with(Self::plan);
     }

@@ -73,7 +73,7 @@ impl Chaos {
         let calls = world.keeper.due(&world.cluster.state, &world.listings, world.cluster.now, |_| true);
         for call in calls {
             self.call(&call);
-            // The call is made, but the leader may fail before it gets the answer.
+            // The call is made, but the leader may fail before it receives the response.
             if self.dies() {
                 return;
             }

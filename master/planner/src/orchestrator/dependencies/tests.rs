@@ -78,7 +78,7 @@ fn only_the_beginning_waits() {
     let web = cluster.create(after(replicated("web", 2), &[("db", Healthy)]));
     cluster.settle();
     assert!(is_placed(&cluster, web));
-    // Both lose their node. db has no other node for now, web comes back at once.
+    // Both lose their node. db has no other node for now, but web is rescheduled immediately.
     cluster.accept(CommandKind::DeleteService { id: db, expected: None });
     cluster.judge(cluster.node("n1"), Liveness::Down);
     cluster.scale(web, 4);

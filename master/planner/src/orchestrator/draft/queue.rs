@@ -57,7 +57,7 @@ struct Crowd<'a> {
     service: ServiceId,
     spec: &'a ServiceSpec,
     priority: u8,
-    /// They are tried even if the scheduler's quick check finds no suitable node.
+    /// Placement is attempted even if the scheduler's quick check finds no suitable node.
     is_sure: bool,
     waiting: Vec<Waiting>,
 }
@@ -133,7 +133,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Pending instances of the state and instances that this plan creates, except those that cannot find a node now.
+    /// Pending instances from the state and from this plan, except those that cannot currently be placed.
     fn waiting(&self, chances: &RetryFilter<'_>) -> Vec<Crowd<'a>> {
         let known = self.state.pending().filter(|instance| !self.ends(instance.id));
         let known = known.map(|instance| Waiting::of(instance));
@@ -156,7 +156,7 @@ impl<'a> Draft<'a> {
         groups.into_values().flatten().collect()
     }
 
-    /// `None` = they cannot find a node now.
+    /// `None` = the instances cannot currently be placed.
     fn crowd(
         &self,
         chances: &RetryFilter<'_>,
@@ -173,7 +173,8 @@ impl<'a> Draft<'a> {
         Some(Crowd { service, spec, priority, is_sure, waiting: Vec::new() })
     }
 
-    /// Whether its backoff is over, and nothing of its slot, or of the run that it replaces, can still be running.
+    /// Whether the instance's backoff has expired, and nothing from its slot or from the run that it replaces can still
+    /// be running.
     fn may_be_placed(&mut self, waiting: &Waiting) -> bool {
         let (not_before, beside) = match waiting.source {
             Source::State => {
@@ -195,7 +196,7 @@ impl<'a> Draft<'a> {
             self.explain(waiting, &missing);
             return false;
         }
-        // A job that this plan ends starts nothing.
+        // A job that this plan finishes starts no instances.
         if self.plan.jobs.iter().any(|step| step.service == waiting.service) {
             return false;
         }
@@ -233,7 +234,7 @@ impl<'a> Draft<'a> {
                 Decision::Placed(placed) => self.assign(waiting, placed),
                 Decision::Unplaced { explanation } => {
                     self.explain(waiting, &explanation);
-                    // Others would give way on any node, and so perhaps on one with a former copy.
+                    // Preemption may choose any node, including one with a stale copy of the volumes.
                     homeless += usize::from(item.pinned.is_none() && item.former_copies.is_empty());
                     pinned.extend(item.pinned);
                 }
@@ -247,7 +248,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Places all pending instances of a job, or none. The job waits until its whole gang is there.
+    /// Places all pending instances of a job, or none. The job waits until its gang is complete.
     fn place_gang(&mut self, scheduler: &mut Scheduler<'a>, group: &[Waiting], items: &Group<'a>) {
         let missing = self.missing_of_gang(group, items.spec);
         if missing > 0 {
@@ -289,7 +290,7 @@ impl<'a> Draft<'a> {
         usize::try_from(completions).unwrap_or(usize::MAX).saturating_sub(slots.len())
     }
 
-    /// Stops the victims. The next pass finds the room once they have stopped.
+    /// Stops the victims. A later pass uses the freed capacity once they have stopped.
     fn make_room(&mut self, preemptions: Vec<Preemption>, spec: &ServiceSpec) {
         let reason = format!("{GIVES_WAY}{} of priority {}", spec.name, spec.placement.priority);
         let victims = preemptions.into_iter().flat_map(|preemption| preemption.victims);
@@ -298,7 +299,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The target node of a move, and the instance that the new one starts beside.
+    /// The target node of a move, and the instance that the new one starts alongside.
     fn wanted_on(&self, waiting: &Waiting) -> Option<(NodeId, Option<InstanceId>)> {
         match waiting.source {
             Source::State => self.state.instance(waiting.instance).map(|i| (i.moves_to, i.beside)),

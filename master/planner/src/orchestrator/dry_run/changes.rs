@@ -23,7 +23,7 @@ use super::DryRun;
 /// Simulated time for which a rollout is followed.
 const HORIZON: Duration = Duration::from_secs(24 * 3_600);
 const MOST_PASSES: usize = 20_000;
-/// Maximum number of batches for one service. A smaller service is replaced in the batches that its policy asks for.
+/// Maximum number of batches for one service. A smaller service uses the batch size from its policy.
 const MOST_BATCHES: u32 = 32;
 
 /// What happens to one slot.
@@ -48,12 +48,12 @@ pub enum What {
     /// It is preempted by a higher-priority instance, and is rescheduled where there is capacity.
     Preempted,
     Removed,
-    /// It finds no node, or waits for something.
+    /// It does not fit on any node, or is waiting for something.
     Pending,
 }
 
-/// Predicts what these specs and removals change, also for instances of other services. A service that does not exist
-/// yet is created. The result is empty if `is_awaited` turns false, because the caller has stopped waiting.
+/// Predicts the effects of these specs and removals, including on instances of other services. A service that does not
+/// exist yet is created. The result is empty if `is_awaited` turns false, because the caller has stopped waiting.
 ///
 /// # Errors
 /// If one of the commands would be rejected.
@@ -93,7 +93,7 @@ fn hasten(state: &ClusterState, known: Option<ServiceId>, spec: &ServiceSpec) ->
         spec.update.parallelism = spec.update.parallelism.max(batch);
     }
     (spec.update.delay, spec.update.monitor) = (Duration::ZERO, Duration::ZERO);
-    // A limit that allows nothing stays as it is.
+    // A limit that allows no disruption is left unchanged.
     let most = spec.disruption.map(|limit| limit.max_unavailable(live)).filter(|most| *most > 0);
     spec.disruption = most.map(|most| Disruption::MaxUnavailable(most.max(batch))).or(spec.disruption);
     spec
@@ -146,7 +146,7 @@ fn giving_way(plan: &Plan) -> impl Iterator<Item = (InstanceId, String)> + '_ {
 
 type Slots<'a> = BTreeMap<(ServiceId, Slot), &'a Instance>;
 
-/// The holder of each slot: the oldest live instance, because its successor may run beside it.
+/// The holder of each slot: the oldest live instance, because its successor may run alongside it.
 fn holders(state: &ClusterState) -> Slots<'_> {
     let mut slots = Slots::new();
     let mut live: Vec<&Instance> = state.instances().filter(|i| i.is_live()).map(AsRef::as_ref).collect();
@@ -197,7 +197,7 @@ fn compare(
     fates
 }
 
-/// Instances of planned jobs that started and ended in the dry run.
+/// Instances of planned jobs that started and finished during the dry run.
 fn completed(before: &ClusterState, after: &ClusterState, planned: &[ServiceId]) -> Vec<Fate> {
     let mut fates = Vec::new();
     for service in planned {

@@ -32,7 +32,7 @@ fn end(cluster: &mut Cluster, id: InstanceId, exit_code: i64) {
     cluster.report_exit(id, phase, Some(exit_code), "");
 }
 
-/// Every running instance ends successfully until the job is over. Returns the highest number that ran at a time.
+/// Completes running instances until the job finishes. Returns the maximum number that ran concurrently.
 fn work_off(cluster: &mut Cluster, service: ServiceId) -> usize {
     let mut most = 0;
     for _ in 0..1_000 {
@@ -209,14 +209,14 @@ fn placed(cluster: &Cluster, service: ServiceId) -> usize {
 
 #[test]
 fn a_gang_starts_together_or_not_at_all() {
-    // Nodes of 4 cores have room for one instance of 3 cores each.
+    // Each 4-core node fits one 3-core instance.
     let mut cluster = Cluster::new(2);
     let sum = cluster.create(gang(3, 3_000));
     cluster.settle();
     assert_eq!(placed(&cluster, sum), 0);
     let why = cluster.live(sum)[0].explanation.clone();
     assert!(why.starts_with("the gang needs capacity for all 3 instances, but only 2 would fit: "), "{why}");
-    // Room that the gang does not take is available for others.
+    // Capacity that the gang does not use is available to others.
     let mut small = reserving(spec("small"), 3_000, 0);
     small.mode = Mode::Replicated { replicas: 1 };
     let small = cluster.create(small);
@@ -227,7 +227,7 @@ fn a_gang_starts_together_or_not_at_all() {
         cluster.settle();
         assert_eq!(placed(&cluster, sum), then, "with {name}");
     }
-    // A slot that failed comes back alone, because the others still run.
+    // A failed slot is placed on its own, because the others are still running.
     let first = live(&cluster, sum)[0];
     end(&mut cluster, first, 1);
     cluster.plan_out();
@@ -238,8 +238,8 @@ fn a_gang_starts_together_or_not_at_all() {
     assert_eq!(invariant::check(&cluster.state), []);
 }
 
-/// Between plan and apply, a node leaves or another instance takes the room. This also covers instances that the same
-/// plan creates.
+/// Between planning and applying, a node leaves or another instance takes the capacity. This also covers instances that
+/// the same plan creates.
 #[test]
 fn a_gang_is_not_placed_in_part_when_its_plan_is_stale() {
     for waits in [false, true] {
@@ -319,7 +319,7 @@ fn results_outlive_their_node() {
     }
 }
 
-/// A plan made before the end of the instance must not run its slot twice.
+/// A plan computed before the instance exited must not run its slot twice.
 #[test]
 fn who_is_done_gives_way_to_nobody() {
     let mut cluster = Cluster::new(1);

@@ -48,7 +48,7 @@ fn counts(of: &[(&str, usize)]) -> BTreeMap<String, usize> {
     of.iter().map(|(node, count)| ((*node).to_owned(), *count)).collect()
 }
 
-/// Runs until the rebalancing has ended. Each service always has at least `least` Ready instances.
+/// Runs until the rebalancing has finished. Each service always has at least `least` Ready instances.
 fn run_out(cluster: &mut Cluster, least: &[(ServiceId, usize)]) -> u32 {
     let mut moves = 0;
     for _ in 0..2_000 {
@@ -97,7 +97,7 @@ fn a_new_node_gets_its_part() {
     }
 }
 
-/// An instance may never find room, but a rebalancing that a user started has to end.
+/// An instance may never fit on any node, but a user-initiated rebalancing must terminate.
 #[test]
 fn a_run_does_not_wait_for_who_finds_no_room() {
     let mut cluster = Cluster::new(2);
@@ -115,7 +115,7 @@ fn a_run_does_not_wait_for_who_finds_no_room() {
 
 #[test]
 fn a_run_waits_for_a_node_that_is_late() {
-    // What becomes of the node, how many instances are moved to it, and whether the run gives up waiting.
+    // The node's eventual liveness, how many instances are moved to it, and whether the wait times out.
     for (then, moves, in_vain) in
         [(Liveness::Ready, 2, false), (Liveness::Down, 0, false), (Liveness::Unknown, 0, true)]
     {
@@ -232,7 +232,7 @@ fn it_is_paced() {
     let each: Vec<_> = services.iter().map(|service| moving(&cluster, *service)).collect();
     assert_eq!(each.iter().sum::<usize>(), 3, "{each:?}");
     assert!(each.iter().all(|moving| *moving <= 2), "{each:?}");
-    // A service that is updated meanwhile is left alone. Moves that had begun continue or end.
+    // A service that is updated during the run is skipped. Moves that had already started continue or finish.
     cluster.update(services[0], with_image(replicated("a", 6), "skein-sample:2"));
     let least: Vec<_> = services.iter().skip(1).map(|service| (*service, 6)).collect();
     run_out(&mut cluster, &least);
@@ -395,8 +395,8 @@ fn build(
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
-    /// For any cluster: the rebalancing ends, no more instances than allowed are missing meanwhile, and a second run
-    /// changes nothing.
+    /// For any cluster: the rebalancing terminates, no more instances than allowed are unavailable during it, and a
+    /// second run changes nothing.
     #[test]
     fn it_comes_to_rest(
         before in vec(0..6u8, 1..5),

@@ -28,7 +28,7 @@ fn on_failure(failure_action: FailureAction) -> UpdatePolicy {
     UpdatePolicy { failure_action, ..UpdatePolicy::default() }
 }
 
-/// A settled service whose update to another image has just begun.
+/// A settled service whose update to another image has just started.
 fn updated(cluster: &mut Cluster, spec: ServiceSpec) -> ServiceId {
     let service = cluster.create(spec.clone());
     cluster.settle();
@@ -52,7 +52,7 @@ fn current(cluster: &Cluster, service: ServiceId) -> usize {
     cluster.live(service).iter().filter(|instance| cluster.state.is_current(instance)).count()
 }
 
-/// Runs planner and agents in turns, and lets time pass where the planner waits. Returns the lowest number of Ready
+/// Alternates between planner and agents, and advances time when the planner waits. Returns the lowest number of Ready
 /// instances and the highest number of live ones.
 fn roll(cluster: &mut Cluster, service: ServiceId) -> (usize, usize) {
     let (mut least, mut most) = (usize::MAX, 0);

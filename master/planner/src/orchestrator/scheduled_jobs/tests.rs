@@ -56,7 +56,7 @@ fn wake(cluster: &mut Cluster) {
     assert_eq!(invariant::check(&cluster.state), []);
 }
 
-/// Every running instance ends with this exit code.
+/// Every running instance exits with this code.
 fn finish(cluster: &mut Cluster, exit_code: i64) {
     cluster.settle();
     let running: Vec<_> = cluster.state.instances().filter(|i| i.is_live()).map(|i| i.id).collect();
@@ -193,7 +193,7 @@ fn a_run_that_replaces_another_waits_until_that_has_stopped() {
     let next = runs(&cluster, owner)[0].id;
     let waits = |cluster: &Cluster| cluster.live(next)[0].explanation.clone();
     assert_eq!(waits(&cluster), "waits until backup-20231114t2214 has stopped");
-    // The end of the old run is a change that makes the planner look at the new one.
+    // The termination of the old run triggers planning for the new one.
     let old =
         cluster.state.instances().find(|instance| instance.service != next).expect("the old run's").clone();
     let report = Report { node: old.node.expect("its node"), instance: old.id, news: News::Gone };
@@ -203,7 +203,7 @@ fn a_run_that_replaces_another_waits_until_that_has_stopped() {
     assert!(cluster.live(next)[0].node.is_some(), "{}", waits(&cluster));
 }
 
-/// Whether a run that no node can take gives way to the next one, depending on what has changed since.
+/// Whether a run that fits on no node is superseded by the next one depends on what has changed since.
 #[test]
 fn a_corrected_service_runs_although_its_last_run_is_stuck() {
     let on = |disk: &str| {
@@ -349,7 +349,7 @@ fn a_user_runs_it_now() {
     }
     assert_eq!(names(&cluster, owner), ["backup-20231114t221320", "backup-20231114t221320b"]);
     finish(&mut cluster, 0);
-    // A job without a schedule runs again when it is over.
+    // A job without a schedule can be run again once it has finished.
     spec.schedule = None;
     "sum".clone_into(&mut spec.name);
     let plain = cluster.create(spec);

@@ -30,7 +30,7 @@ fn ready(cluster: &Cluster, service: ServiceId) -> (usize, usize) {
     (ready.len(), ready.iter().filter(|instance| cluster.state.is_current(instance)).count())
 }
 
-/// Runs until the rollout ends or this time has passed.
+/// Runs until the rollout finishes or this time has passed.
 fn roll(cluster: &mut Cluster, service: ServiceId, seconds: u64) {
     let end = cluster.now + Duration::from_secs(seconds);
     while cluster.now < end {
@@ -78,7 +78,7 @@ fn a_limit_that_the_user_set_holds_whatever_the_reason() {
     assert_eq!((phase(&cluster, service), ready(&cluster, service)), (Some(RolloutPhase::Paused), (3, 0)));
 }
 
-/// Each of these versions asks for more memory than any node has.
+/// Each of these versions requests more memory than any node has.
 #[test]
 fn a_version_that_fits_nowhere_takes_one_instance() {
     let mut cluster = Cluster::new(4);
@@ -92,7 +92,7 @@ fn a_version_that_fits_nowhere_takes_one_instance() {
     }
 }
 
-/// The instance reports its n-th failure, and its agent gives it up.
+/// The instance reports its n-th failure, and its agent stops restarting it.
 fn give_up(cluster: &mut Cluster, service: ServiceId, attempt: u32) {
     let instance = cluster.live(service).remove(0);
     let progress = Progress { attempt, phase: Phase::Failed };
