@@ -36,7 +36,7 @@ async fn a_follower_forwards_writes_and_reads_linearly() {
         let committed = cluster.store(one).propose(register(number)).await.unwrap();
         assert!(committed.outcome.is_ok() && committed.revision > last);
         last = committed.revision;
-        // The master that was asked answers only after it has applied the command itself.
+        // The master that received the request responds only after it has applied the command itself.
         assert_eq!(cluster.store(one).snapshot().node_count(), usize::try_from(number).unwrap() + 1);
         // Any other master has it after a linearizable read.
         assert!(cluster.linearize(other).await >= last);
@@ -58,7 +58,7 @@ async fn a_rejection_reaches_the_caller_through_the_leader() {
     cluster.store(follower).propose(register_as(1, "same")).await.unwrap();
     let committed = cluster.store(follower).propose(register_as(2, "same")).await.unwrap();
     assert!(committed.outcome.is_err(), "{committed:?}");
-    // An invalid command is in no log, so the next one takes the next revision.
+    // An invalid command never enters the log, so it does not consume a revision.
     let refused = cluster.store(follower).propose(register_as(3, "")).await.unwrap_err();
     assert!(matches!(refused, ProposeError::Invalid(_)), "{refused}");
     let next = cluster.store(follower).propose(register(4)).await.unwrap();
@@ -158,7 +158,7 @@ async fn a_fourth_master_joins_and_the_leader_is_removed() {
     let refused = cluster.store(fourth).propose(register(90)).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NoLeader { .. }), "it belongs to nobody yet");
 
-    // The request goes to a follower, and is repeated.
+    // The request goes to a follower, and is idempotent.
     for _ in 0..2 {
         cluster.store(follower).add_master(cluster.member(fourth)).await.unwrap();
     }
@@ -286,7 +286,7 @@ async fn all_masters_move_to_other_addresses() {
         cluster.restart(node).await;
     }
     cluster.write(10..20).await;
-    // Each master announces its present address, until the membership contains it.
+    // Each master announces its current address, until the membership contains it.
     for node in 0..3 {
         let member = cluster.member(node);
         patiently("it is announced", async || cluster.store(node).add_master(member.clone()).await.ok())

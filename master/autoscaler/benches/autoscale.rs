@@ -26,7 +26,7 @@ use skein_master_state::CommandKind;
 
 const SERVICES: usize = 1_000;
 const NODES: usize = 100;
-/// Reports of a node between two passes.
+/// Load reports per node between two passes.
 const REPORTS: usize = 2;
 const PASSES: u32 = 100;
 const PASS: Duration = Duration::from_secs(5);

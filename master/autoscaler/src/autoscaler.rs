@@ -36,7 +36,7 @@ const BROKEN_AFTER: Duration = Duration::from_secs(30);
 /// Minimum time between two published forecasts of a service.
 const FORESEEN_EVERY: Duration = Duration::from_secs(60);
 
-/// The autoscaler's memory of all services.
+/// The autoscaler's in-memory state for all services.
 #[derive(Debug, Default)]
 pub struct Autoscaler {
     services: BTreeMap<ServiceId, TrackedService>,
@@ -45,7 +45,7 @@ pub struct Autoscaler {
     pub(super) recorder: DemandRecorder,
 }
 
-/// The autoscaler's memory of one service.
+/// The autoscaler's in-memory state for one service.
 #[derive(Debug)]
 pub(super) struct TrackedService {
     memory: Memory,
@@ -57,19 +57,19 @@ pub(super) struct TrackedService {
     pub(super) forecast: ServiceForecast,
 }
 
-/// The last decision about a service, whether or not it was applied.
+/// The latest decision for a service, whether or not it was applied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Latest {
     pub record: Arc<DecisionRecord>,
     pub foreseen: Option<Foreseen>,
-    /// How long its instances take from their start until they are ready.
+    /// How long its instances take to become ready.
     pub start_up: Option<Duration>,
-    /// The load reports of all balancers are known.
+    /// Every balancer has reported its load.
     pub complete: bool,
 }
 
 impl Autoscaler {
-    /// The clock was set. All windows start again with the current data.
+    /// Restarts all windows from the current data. Called after the clock was changed.
     pub fn begin_anew(&mut self) {
         for watched in self.services.values_mut() {
             watched.seen = None;
@@ -78,7 +78,7 @@ impl Autoscaler {
         }
     }
 
-    /// The last decision about a service.
+    /// The latest decision for a service.
     #[must_use]
     pub fn latest(&self, service: ServiceId) -> Option<Arc<Latest>> {
         self.services.get(&service)?.latest.clone()
@@ -153,8 +153,8 @@ impl Autoscaler {
         let fewer = decision.replicas < current || decision.wish.is_some_and(|wish| wish < current);
         let without;
         if fewer && !load.is_complete() && signals.shared.keys().any(is_of_balancers) {
-            // The load of nodes without a report is unknown. Metrics of balancers may therefore add instances, but not
-            // remove any.
+            // The load on nodes that have not reported is unknown, so balancer metrics may add instances but not remove
+            // any.
             let mut partial = signals.clone();
             partial.shared.retain(|metric| !is_of_balancers(metric));
             without = partial;
@@ -167,7 +167,7 @@ impl Autoscaler {
     }
 }
 
-/// The current policy, including a minimum that a user has set for a while.
+/// The effective policy, including a temporary minimum set by a user.
 fn policy_now(service: &Service, now: Timestamp) -> Option<Cow<'_, AutoscalePolicy>> {
     let policy = service.spec.autoscale.as_deref()?;
     let floor = service.autoscale.as_ref().and_then(|state| state.floor).filter(|floor| now < floor.until);
@@ -236,7 +236,7 @@ impl TrackedService {
     ) -> (Decision, Arc<DecisionRecord>) {
         let is_broken = |one: &Proposal| one.source == Source::Measured && one.replicas.is_err();
         let is_broken = decision.proposals.iter().any(|one| is_broken(one) && !one.awaits_start());
-        // No metric of instances can be measured while no instance is serving.
+        // Per-instance metrics cannot be measured while no instance is serving.
         let tells =
             is_broken && (signals.ready > 0 || decision.reason == Reason::MetricsBroken && decision.from > 0);
         self.broken_since = if tells { self.broken_since.or(Some(now)) } else { None };
@@ -285,8 +285,7 @@ impl TrackedService {
         })
     }
 
-    /// A predicted demand above the current number of instances, at the time at which a node requested now could be
-    /// available.
+    /// Predicted demand that exceeds the replica count at the time when a node requested now could be available.
     fn foreseen_need(
         &self,
         decision: &Decision,
@@ -310,8 +309,8 @@ impl TrackedService {
     }
 }
 
-/// Whether the burst must be replicated: it began, ended, grew, or was last seen so much later that a new leader must
-/// know.
+/// Whether the burst must be replicated: it started, ended or grew, or its replicated timestamp is too stale for a new
+/// leader.
 fn is_other_burst(told: Option<Burst>, burst: Option<Burst>, window: Duration) -> bool {
     match (told, burst) {
         (None, None) => false,
@@ -321,7 +320,7 @@ fn is_other_burst(told: Option<Burst>, burst: Option<Burst>, window: Duration) -
 }
 
 impl Memory {
-    /// Remembers the proposed number for the longest window. The actual number is in the replicated state.
+    /// Keeps the proposed replica count for the longest window. The actual count is in the replicated state.
     fn wish(&mut self, decision: &Decision, kept: Duration) {
         let now = decision.at;
         self.wishes.extend(decision.wish.map(|replicas| Wish { at: now, replicas }));

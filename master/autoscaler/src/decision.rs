@@ -12,7 +12,7 @@ use super::{
     proposal::Proposal,
 };
 
-/// The number of instances, and how it was determined.
+/// The desired replica count, and how it was determined.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
     pub at: Timestamp,
@@ -28,7 +28,7 @@ pub struct Decision {
     pub burst: Option<Burst>,
 }
 
-/// Shows a number of thousandths without trailing zeros.
+/// Formats a value given in thousandths, without trailing zeros.
 struct Milli(u64);
 
 impl fmt::Display for Milli {
@@ -92,9 +92,9 @@ impl fmt::Display for Decision {
 }
 
 impl Decision {
-    /// Explains what would have led to another number, in one sentence each.
+    /// Explains what would have led to a different replica count, one sentence per cause.
     ///
-    /// Only the last limit is included. Without an earlier one, the later ones would still have applied.
+    /// Only the last limit is included: without an earlier limit, the later ones would still have applied.
     #[must_use]
     pub fn alternatives(&self) -> Vec<String> {
         let measured = self.proposals.iter().filter(|proposal| proposal.source == Source::Measured);
@@ -115,7 +115,7 @@ impl Decision {
 }
 
 impl Memory {
-    /// Updates the memory after a decision that is carried out.
+    /// Records a decision that is being applied.
     pub fn record(&mut self, decision: &Decision) {
         let now = decision.at;
         if let Some(replicas) = decision.wish {

@@ -16,7 +16,7 @@ use super::{
 #[derive(Debug, Clone, Copy)]
 pub struct Question<'a> {
     pub policy: &'a AutoscalePolicy,
-    /// The number of replicas that should run, whatever their state.
+    /// The current desired replica count, regardless of the instances' states.
     pub current: u32,
     /// The autoscaler, not a user, has scaled the service to zero.
     pub asleep: bool,

@@ -24,7 +24,7 @@ use super::{
 /// Units: one request per second and instance, and the full CPU of an instance.
 const UNITS: [(Metric, u64); 2] = [(Metric::Requests, 1_000), (Metric::Cpu, 100_000)];
 
-/// The current five minutes of all services.
+/// Accumulates the current five-minute bucket of every service.
 #[derive(Debug, Default)]
 pub struct DemandRecorder {
     minute: u64,
@@ -33,7 +33,7 @@ pub struct DemandRecorder {
 }
 
 impl DemandRecorder {
-    /// The last five minutes, if they are complete.
+    /// Samples the demand once per minute. Returns the previous five-minute buckets once they are complete.
     pub fn look(
         &mut self,
         state: &ClusterState,

@@ -38,9 +38,9 @@ pub struct Outlook {
     /// The requested quantile of the demand; never below 0.
     pub demand: f64,
     pub model: &'static str,
-    /// Mean absolute error of the last hours, in percent of the mean demand.
+    /// Mean absolute error over the last few hours, as a percentage of the mean demand.
     pub error_percent: f64,
-    /// A simulated autoscaler did better with this forecast than with "as now" and "as yesterday".
+    /// A simulated autoscaler performed better with this forecast than with the "as now" and "as yesterday" baselines.
     pub trusted: bool,
 }
 
@@ -53,7 +53,7 @@ impl Forecaster {
         Self { samples: Samples::new(step, near.ahead), near, far: None }
     }
 
-    /// Adds a forecast for a later time, from the same samples. See [`Self::far`].
+    /// Adds a second, longer horizon that uses the same samples. See [`Self::far`].
     #[must_use]
     pub fn with_far(self, horizon: Duration, quantile_permille: u16) -> Self {
         let step = self.samples.step;
@@ -83,7 +83,7 @@ impl Forecaster {
         self.near.look(&self.samples)
     }
 
-    /// The forecast for the later time, from the last sample.
+    /// The latest forecast for the longer horizon.
     #[must_use]
     pub fn far(&self) -> Option<Outlook> {
         self.far.as_ref()?.1

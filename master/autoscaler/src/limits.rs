@@ -15,7 +15,7 @@ use super::{
     quantity::{self, MOST},
 };
 
-/// Factor by which a burst may grow within 15 seconds.
+/// Factor by which a burst may scale up within 15 seconds.
 const BURST_RATE: i64 = 10;
 
 pub struct Limits<'a> {
@@ -29,11 +29,11 @@ impl<'a> Limits<'a> {
         Self { question, decision }
     }
 
-    /// No metric is available. The current number stays, within the bounds.
+    /// Keeps the current replica count, clamped to the bounds. Used when no metric is available.
     pub fn bounds_only(&mut self) {
         self.decision.reason = Reason::MetricsBroken;
         let current = self.question.current;
-        // Without a metric, a service at zero is not woken. The exception is a minimum that has been raised meanwhile.
+        // Without a metric, a service at zero is woken only if its minimum has been raised in the meantime.
         if current > 0 || self.question.asleep && self.question.policy.min > 0 {
             self.decision.replicas = self.bounded(current);
         }
@@ -42,7 +42,7 @@ impl<'a> Limits<'a> {
     pub fn apply(&mut self, wish: u32) {
         let Question { policy, current, signals, .. } = *self.question;
         self.decision.reason = Reason::Within;
-        // While there is any demand, at least the activation number of instances runs.
+        // While there is any demand, run at least `activation` instances.
         let active = if wish > 0 || signals.held { wish.max(policy.activation) } else { wish };
         self.told(LimitKind::Activation, wish, active);
         self.decision.wish = Some(active);
@@ -59,8 +59,8 @@ impl<'a> Limits<'a> {
         }
     }
 
-    /// Above the threshold the short window decides. The service does not shrink until the short window has been below
-    /// the threshold for the whole burst window.
+    /// Above the threshold, the short window takes precedence. The service does not scale down until the short window
+    /// has stayed below the threshold for the whole burst window.
     fn burst(&mut self, wish: u32) -> u32 {
         let Question { policy, now, memory, .. } = *self.question;
         let threshold = u64::from(policy.burst.threshold_percent);
@@ -78,7 +78,8 @@ impl<'a> Limits<'a> {
         }
     }
 
-    /// To grow, uses the smallest proposal of the window; to shrink, the largest. A burst grows without waiting.
+    /// Applies the stabilization windows: scaling up uses the smallest proposal in the window, and scaling down the
+    /// largest. A burst scales up immediately.
     fn steady(&mut self, wish: u32) -> u32 {
         let Question { policy, current, memory, now, .. } = *self.question;
         let smallest = memory.wishes_of(policy.up.window, now).chain([wish]).min().unwrap_or(wish);
@@ -102,13 +103,13 @@ impl<'a> Limits<'a> {
         } else {
             (wish.max(self.fewest(&policy.down).min(current)), LimitKind::DownRate)
         };
-        // The activation number is reached at once, without a rate limit.
+        // Scaling up to the activation count is not rate-limited.
         let limit = limit.max(wish.min(policy.activation));
         self.told(kind, wish, limit);
         limit
     }
 
-    /// Requests that wait for a service at zero wake it without regard to windows and cooldown.
+    /// Waiting requests wake a service at zero, bypassing the windows and the cooldown.
     fn woken(&mut self, wish: u32) -> u32 {
         if !self.question.is_waited_for() {
             return wish;
@@ -139,7 +140,7 @@ impl<'a> Limits<'a> {
         }
     }
 
-    /// With the default rates, a burst may grow tenfold. Rates that a user has set always apply.
+    /// With the default rates, a burst may scale up tenfold. User-defined rates always apply.
     fn surge(&self) -> u32 {
         let is_usual = self.decision.burst.is_some() && self.question.policy.up == ScaleRules::up();
         if is_usual { count(self.start(DEFAULT_RATE_PERIOD).max(1).saturating_mul(BURST_RATE)) } else { 0 }
@@ -161,7 +162,7 @@ impl<'a> Limits<'a> {
         }
     }
 
-    /// The number of instances at the beginning of the period.
+    /// The replica count at the start of the period.
     fn start(&self, period: std::time::Duration) -> i64 {
         let Question { current, memory, now, .. } = *self.question;
         memory.before(current, period, now).max(0)
@@ -176,7 +177,8 @@ impl<'a> Limits<'a> {
         bounded
     }
 
-    /// The last limit becomes the reason of the result. Unavailable metrics take precedence, except over the bounds.
+    /// Records a limit that changed the count. The last one becomes the decision's reason, but unavailable metrics take
+    /// precedence over every limit except the bounds.
     fn told(&mut self, kind: LimitKind, from: u32, to: u32) {
         if from == to {
             return;

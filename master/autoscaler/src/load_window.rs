@@ -24,22 +24,22 @@ use super::quantity::float;
 pub const WINDOW: Duration = Duration::from_secs(20);
 /// The short window, for detecting bursts.
 pub const SHORT: Duration = Duration::from_secs(5);
-/// A node without a report for this long is unknown. A report that covers a longer time follows an outage, so its
-/// counts say nothing about the current load.
+/// A node's load is unknown after this long without a report. A report that covers a longer interval follows an outage,
+/// so its counts do not reflect the current load.
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// The recent load of all services over all nodes.
 #[derive(Debug, Default)]
 pub struct LoadWindow {
     nodes: BTreeMap<NodeId, NodeReport>,
-    /// Sums over all nodes, from their newest reports.
+    /// Sums of the latest reports from all nodes.
     gauges: BTreeMap<ServiceId, Gauge>,
     /// Oldest first.
     ticks: VecDeque<Tick>,
     complete: bool,
 }
 
-/// The newest report of a node.
+/// The latest report from a node.
 #[derive(Debug)]
 struct NodeReport {
     at: Timestamp,
@@ -58,7 +58,7 @@ struct Gauge {
 #[derive(Debug)]
 struct Tick {
     at: Timestamp,
-    /// The time that the counts cover: the mean over nodes.
+    /// The interval that the counts cover, averaged across nodes.
     length: Duration,
     services: BTreeMap<ServiceId, Sum>,
 }
@@ -66,7 +66,7 @@ struct Tick {
 #[derive(Debug, Default)]
 struct Sum {
     asked: u64,
-    /// Total duration of all requests in seconds. Divided by the time, it gives the average number in flight.
+    /// Total duration of all requests, in seconds. Dividing it by the elapsed time gives the average concurrency.
     busy: f64,
     latencies: Latencies,
 }
@@ -84,11 +84,11 @@ struct Window {
 pub struct Demand {
     /// Requests per second from clients, including those that are waiting or were rejected.
     pub rate: f64,
-    /// The same over the short window.
+    /// The request rate over the short window.
     pub rate_now: f64,
     /// Average number of requests in flight, plus those that are waiting.
     pub in_flight: f64,
-    /// The same over the short window.
+    /// Like `in_flight`, over the short window.
     pub in_flight_now: f64,
     pub p95_ms: f64,
     /// Whether there were requests, or any are in flight or waiting.
@@ -136,7 +136,7 @@ impl LoadWindow {
         }
     }
 
-    /// Removes outdated reports, and checks whether all nodes with a balancer are known.
+    /// Removes stale reports, and checks whether every node with a balancer has reported.
     fn check<'a>(&mut self, now: Timestamp, nodes: impl Iterator<Item = &'a Node>) {
         self.nodes.retain(|_, told| now.since(told.at) <= SILENCE);
         self.gauges.clear();
@@ -196,7 +196,7 @@ impl Window {
     }
 
     fn rate(&self, gauge: Gauge) -> f64 {
-        // A shorter time would give no meaningful rate.
+        // A shorter interval would not give a meaningful rate.
         float(self.asked.saturating_add(gauge.waiting)) / self.time.max(SHORT).as_secs_f64()
     }
 

@@ -14,11 +14,11 @@ pub(super) const KEPT: Duration = Duration::from_secs(24 * 3600);
 pub(super) const MAX_WISHES: usize = 1024;
 pub(super) const MAX_STEPS: usize = 4096;
 
-/// Memory of one service.
+/// The recent scaling history of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Memory {
     pub wishes: VecDeque<Wish>,
-    /// Changes of the number, by the autoscaler or by users.
+    /// Changes to the replica count, by the autoscaler or by users.
     pub steps: VecDeque<Step>,
     pub burst: Option<Burst>,
 }
@@ -36,7 +36,7 @@ impl Memory {
         self.wishes.iter().filter(move |wish| now.since(wish.at) < window).map(|wish| wish.replicas)
     }
 
-    /// The number of instances one period ago, computed from the current number.
+    /// The replica count one period ago, derived from the current count.
     pub fn before(&self, current: u32, period: Duration, now: Timestamp) -> i64 {
         let steps = self.steps.iter().filter(|step| now.since(step.at) < period);
         i64::from(current) - steps.map(|step| step.by).sum::<i64>()

@@ -12,6 +12,6 @@ pub struct Observations<'a> {
     pub reports: &'a [(NodeId, Arc<LoadReport>)],
     /// Returns the latest usage sample of an instance.
     pub usage: &'a dyn Fn(&Instance) -> Option<InstanceUsage>,
-    /// Values of external metrics, by service and name. Unavailable ones are missing.
+    /// Values of external metrics, by service and name. Unavailable metrics are omitted.
     pub external: &'a BTreeMap<(ServiceId, String), u64>,
 }

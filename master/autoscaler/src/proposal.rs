@@ -32,7 +32,7 @@ pub struct Proposal {
     pub burst: Option<u32>,
     /// False for a forecast that is only shown or has not proved reliable.
     pub moves: bool,
-    /// The values above which the service grows and below which it shrinks.
+    /// The thresholds above which the service scales up and below which it scales down.
     pub edges_milli: (u64, u64),
 }
 
@@ -87,7 +87,7 @@ fn shares(metric: &Metric) -> bool {
     }
 }
 
-/// A total that instances share.
+/// Computes the proposal for a total that is spread across the instances.
 fn spread(question: &Question<'_>, proposal: &mut Proposal, total: f64, each: f64) {
     let needed = total / each;
     let current = question.current;
@@ -99,7 +99,7 @@ fn spread(question: &Question<'_>, proposal: &mut Proposal, total: f64, each: f6
     proposal.replicas = Ok(if holds { current } else { quantity::ceil(needed) });
 }
 
-/// A metric of the whole service: twice the target asks for twice the number of ready instances.
+/// Computes the proposal for a service-wide metric: a value of twice the target doubles the number of ready instances.
 fn whole(question: &Question<'_>, proposal: &mut Proposal, value_milli: u64) {
     let pressure = float(value_milli) / float(proposal.target_milli.max(1));
     proposal.value_milli = value_milli;
@@ -113,13 +113,13 @@ fn whole(question: &Question<'_>, proposal: &mut Proposal, value_milli: u64) {
     } else if Tolerance::of(question.policy).holds(pressure) {
         current
     } else {
-        // While no instance is ready, those that are starting count.
+        // If no instance is ready, count the instances that are starting.
         let ready = if question.signals.ready == 0 { current } else { question.signals.ready };
         quantity::ceil(pressure * f64::from(ready))
     });
 }
 
-/// A metric of single instances.
+/// Computes the proposal for a per-instance metric.
 fn of_instances(question: &Question<'_>, proposal: &mut Proposal) {
     let usage = matches!(proposal.metric, Metric::Cpu | Metric::Memory);
     let mut ready = Sum { values: 0, of: 0, counted: 0 };
@@ -156,7 +156,7 @@ fn of_instances(question: &Question<'_>, proposal: &mut Proposal) {
     }
 }
 
-/// How instances are counted that have no measurement or are not ready.
+/// Imputes values for instances that have no measurement or are not ready.
 struct Fill {
     usage: bool,
     missing_of: u128,
@@ -177,7 +177,7 @@ impl Fill {
             proposal.replicas = Ok(if tolerance.holds(first) { current } else { wish });
             return;
         }
-        // If the others are exactly at the target, these are assumed to be as well.
+        // If the measured instances are exactly at the target, assume that the unmeasured ones are as well.
         if proposal.missing > 0 && (first - 1.0).abs() > 0.0 {
             self.fill_missing(proposal, &mut sum, first);
             let of_ready = self.pressure(proposal, &sum);
@@ -197,8 +197,8 @@ impl Fill {
         });
     }
 
-    /// Instances without measurements count as idle when growing. When shrinking, they count as fully used: a usage as
-    /// the whole reservation or its target, whichever is more.
+    /// Instances without measurements count as idle when scaling up, and as fully utilized when scaling down. For CPU
+    /// and memory, that means the whole reservation or the target, whichever is greater.
     fn fill_missing(&self, proposal: &Proposal, sum: &mut Sum, first: f64) {
         if first < 1.0 {
             sum.values += if self.usage {
@@ -211,7 +211,7 @@ impl Fill {
         sum.counted += proposal.missing;
     }
 
-    /// A usage is in whole percent, any other metric is an average.
+    /// Utilization is in whole percent; any other metric is an average.
     fn value(&self, sum: &Sum) -> u64 {
         let value = if self.usage {
             sum.values * 100 / sum.of.max(1) * 1000
@@ -253,7 +253,7 @@ pub fn foreseen(question: &Question<'_>) -> Option<Proposal> {
     })
 }
 
-/// The number of instances for a predicted need. The current number stays if it is within the tolerance.
+/// The replica count for a predicted demand. The current count is kept if it is within the tolerance.
 pub fn replicas_for(needed: f64, policy: &AutoscalePolicy, current: u32) -> u32 {
     let holds = current > 0 && Tolerance::of(policy).holds(needed / f64::from(current));
     if holds { current } else { quantity::ceil(needed) }

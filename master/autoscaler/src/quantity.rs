@@ -7,7 +7,7 @@ use skein_common::service::AutoscalePolicy;
 
 /// Upper limit of all proposals (Kubernetes' counts are `i32`).
 pub const MOST: u32 = i32::MAX as u32;
-/// Compensates rounding errors: 1.1 × 10 must give 11, not 12.
+/// Compensates for rounding errors: 1.1 × 10 must give 11, not 12.
 const SLACK: f64 = 1e-9;
 
 /// Exact below 2^53.
@@ -54,7 +54,7 @@ impl Tolerance {
         if pressure > 1.0 { wish.max(current) } else { wish.min(current) }
     }
 
-    /// The values above which the service grows and below which it shrinks.
+    /// The thresholds above which the service scales up and below which it scales down.
     pub fn edges(&self, target_milli: u64) -> (u64, u64) {
         let edge = |part: f64| milli(float(target_milli) / 1000.0 * part);
         (edge(self.above), edge(self.below))

@@ -22,14 +22,14 @@ use super::{
     time_buckets::{Mean, STEP, number, stored_need},
 };
 
-/// Minutes that are kept for charts, and for a forecaster that is still being built.
+/// Number of per-minute points that are kept for charts, and for a forecaster that is still being built.
 const MAX_POINTS: usize = 180;
 /// Start-up time of instances when none has been measured.
 const DEFAULT_START_UP: Duration = Duration::from_secs(60);
 /// Maximum time between a forecast and the decision that uses it.
 const DECISION_PERIOD: Duration = Duration::from_secs(5);
 
-/// One minute of a service.
+/// A service's data point for one minute.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Point {
     pub at: Timestamp,
@@ -58,19 +58,19 @@ pub struct ServiceForecast {
 /// An interval of one minute or five minutes.
 #[derive(Debug, Clone, Copy, Default)]
 struct Span {
-    /// Number of the interval since 1970.
+    /// Index of the interval, counted from the Unix epoch.
     number: u64,
     need: Mean,
     replicas: u32,
     ready: u32,
 }
 
-/// The times for which forecasts are made.
+/// How far ahead the forecasts look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Horizons {
     /// Time until an instance requested now is ready.
     instance: Duration,
-    /// The same on a node that is requested now; `None` = no pool can grow.
+    /// Like `instance`, but on a node that is requested now; `None` if no pool can grow.
     node: Option<Duration>,
 }
 
@@ -160,7 +160,7 @@ impl ServiceForecast {
         })
     }
 
-    /// The demand at the time at which an instance on a newly requested node could be ready, and that time.
+    /// The predicted demand for when an instance on a newly requested node could be ready, and that time.
     pub(super) fn beyond(&self, policy: &AutoscalePolicy, now: Timestamp) -> Option<(f64, Timestamp)> {
         let (task, forecaster) = self.fresh(policy, now)?;
         let outlook = forecaster.far().filter(|outlook| outlook.trusted && !policy.forecast.only)?;
@@ -188,7 +188,7 @@ impl ServiceForecast {
         (self.aim, self.each_milli) = (aim.cloned(), each_milli);
     }
 
-    /// The target value per instance has changed. Converts the demand to the new number of instances.
+    /// Rescales the recorded demand after the per-instance target has changed.
     fn rescale(&mut self, by: f64) {
         for point in &mut self.points {
             point.need = point.need.map(|need| need * by);
@@ -199,7 +199,7 @@ impl ServiceForecast {
         (self.forecaster, self.outlook) = (None, None);
     }
 
-    /// Takes the measurement of a decision.
+    /// Records the demand that a decision measured.
     pub(super) fn measure(&mut self, decision: &Decision, ready: u32, now: Timestamp) {
         if self.minute.number == 0 {
             self.minute.number = number(now, STEP);
@@ -215,7 +215,7 @@ impl ServiceForecast {
         }
     }
 
-    /// Completes the last minute, if it is over. Returns whether it was.
+    /// Closes the current minute if it has elapsed, and returns whether it has.
     pub(super) fn turn(&mut self, now: Timestamp) -> bool {
         let present = number(now, STEP);
         if self.minute.number == 0 || self.minute.number == present {
@@ -237,7 +237,7 @@ impl ServiceForecast {
         true
     }
 
-    /// The last five minutes, if they are complete.
+    /// The previous five-minute bucket, once it is complete.
     pub(super) fn bucket(&mut self, service: ServiceId, now: Timestamp) -> Option<(u64, DemandBucket)> {
         let present = DemandHistory::bucket(now);
         if self.bucket.number == 0 || self.bucket.number == present {
@@ -256,7 +256,7 @@ impl ServiceForecast {
     }
 
     /// The forecaster to build, if there is none for this policy. `history` is the recorded demand for a metric. `node`
-    /// is the time from requesting a node until it takes instances.
+    /// is the time from requesting a node until it can run instances.
     pub(super) fn refit(
         &self,
         service: ServiceId,
@@ -277,18 +277,17 @@ impl ServiceForecast {
         })
     }
 
-    /// Installs a forecaster that has been built.
     pub(super) fn install(&mut self, refit: &Refit, forecaster: Forecaster) {
         self.outlook = None;
         self.forecaster = Some((refit.task, forecaster));
     }
 
-    /// The most recent minutes, oldest first.
+    /// The latest per-minute data points, oldest first.
     pub(super) fn points(&self) -> impl Iterator<Item = &Point> {
         self.points.iter()
     }
 
-    /// `node` is the time from requesting a node until it takes instances.
+    /// `node` is the time from requesting a node until it can run instances.
     fn horizons(&self, policy: &AutoscalePolicy, node: Option<Duration>) -> Horizons {
         let instance = self.start_up.unwrap_or(DEFAULT_START_UP) + DECISION_PERIOD;
         Horizons {

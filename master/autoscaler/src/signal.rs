@@ -12,10 +12,10 @@ pub struct Signals {
     /// Number of ready instances.
     pub ready: u32,
     pub instances: Vec<InstanceSample>,
-    /// There were requests recently, or any are in flight or waiting. The service is then not scaled to zero, and wakes
-    /// if it is.
+    /// There were recent requests, or some are in flight or waiting. This prevents scaling to zero, and wakes a service
+    /// that is at zero.
     pub held: bool,
-    /// Metrics of the service as a whole.
+    /// Service-wide metrics.
     pub shared: ByMetric<Shared>,
 }
 
@@ -33,7 +33,8 @@ pub struct InstanceSample {
     /// When it last became ready or stopped being ready; `None` = at its start.
     pub ready_changed: Option<Timestamp>,
     pub readings: ByMetric<Reading>,
-    /// The amounts that usages are relative to, in thousandths of their unit. A usage without one cannot be evaluated.
+    /// The reservations that utilization is relative to, in thousandths of their unit. Utilization cannot be computed
+    /// without one.
     pub reserved: ByMetric<u64>,
 }
 
@@ -56,7 +57,7 @@ pub struct Reading {
     pub window: Duration,
 }
 
-/// A measurement of the service as a whole.
+/// A service-wide measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Shared {
     pub value_milli: u64,
@@ -155,8 +156,8 @@ impl Signals {
 }
 
 impl InstanceSample {
-    /// CPU and memory usage before an instance is ready for the first time is caused by its start, not by load. Any
-    /// other metric counts at any time.
+    /// Classifies the instance. CPU and memory usage before it first becomes ready is startup cost, not load. Other
+    /// metrics always count.
     #[must_use]
     pub fn class(&self, metric: &Metric, warm_up: Duration, delay: Duration, now: Timestamp) -> Class {
         match self.state {

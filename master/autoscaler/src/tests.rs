@@ -27,7 +27,7 @@ fn queue() -> Metric {
     Metric::External { name: "queue".into(), spread: Spread::Each }
 }
 
-/// A policy that follows the length of a queue at once, without limits on the rate.
+/// A policy that tracks a queue's length immediately, without rate limits.
 fn as_told(min: u32, max: u32) -> AutoscalePolicy {
     AutoscalePolicy {
         min,
@@ -94,7 +94,7 @@ fn a_floor_and_the_bounds_hold_without_any_metric() {
         let decision = decide(&Question::new(&policy, current, &signals, &memory, NOW));
         assert_eq!(decision.replicas, expected, "{decision}");
     }
-    // The service is at zero, and meanwhile its minimum has been raised.
+    // The service is at zero, and its minimum has since been raised.
     let asleep = Question { asleep: true, ..Question::new(&policy, 0, &signals, &memory, NOW) };
     assert_eq!(decide(&asleep).replicas, 5);
     policy.mode = AutoscaleMode::Schedule;

@@ -10,7 +10,7 @@ use super::quantity;
 /// One minute, the step of the forecast models.
 pub const STEP: Duration = Duration::from_secs(60);
 
-/// Number of the interval since 1970.
+/// Index of the interval, counted from the Unix epoch.
 pub fn number(at: Timestamp, step: Duration) -> u64 {
     at.unix_ms() / u64::try_from(step.as_millis()).unwrap_or(1).max(1)
 }

@@ -35,7 +35,7 @@ pub struct UsageWindow {
 
 #[derive(Debug, Default)]
 struct Recent {
-    /// Time of the newest sample by the agent's clock. It shows whether a sample is new or repeated.
+    /// Timestamp of the latest sample, by the agent's clock. Used to detect duplicates.
     newest: Timestamp,
     /// Oldest first.
     seen: VecDeque<Sample>,
@@ -45,14 +45,14 @@ struct Recent {
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     seen: Timestamp,
-    /// CPU usage is an average over a time that began here or later.
+    /// The earliest possible start of the interval over which the CPU usage was averaged.
     begun: Timestamp,
     cpu_millis: u64,
     memory_bytes: u64,
 }
 
 impl UsageWindow {
-    /// Removes samples of instances that are gone, and samples that were not renewed.
+    /// Removes the samples of deleted instances, and samples that were not refreshed.
     pub fn forget_old(&mut self, now: Timestamp) {
         let is_recent =
             |recent: &Recent| recent.seen.back().is_some_and(|last| now.since(last.seen) <= SILENCE);
@@ -64,7 +64,7 @@ impl UsageWindow {
         if recent.newest == usage.at && !recent.seen.is_empty() {
             return;
         }
-        // The beginning of the first sample is unknown, so the longest interval is assumed.
+        // The start of the first sample is unknown, so assume the longest interval.
         let covered = if recent.seen.is_empty() { MAX_INTERVAL } else { usage.at.since(recent.newest) };
         recent.newest = usage.at;
         recent.seen.push_back(Sample {
@@ -140,7 +140,7 @@ impl UsageWindow {
         if now.since(last.seen) > SILENCE {
             return sample;
         }
-        // Without a sample that was taken entirely after the start, the reading includes the start. Its window shows
+        // If no sample was taken entirely after startup, the reading includes the startup cost. Its window reflects
         // this (`Class::Unready`).
         let is_of_service = |one: &&Sample| first_ready(instance).is_some_and(|ready| ready <= one.begun);
         let of_service: Vec<&Sample> = recent.seen.iter().filter(is_of_service).collect();
@@ -159,7 +159,8 @@ impl UsageWindow {
     }
 }
 
-/// CPU in thousandths of a core, and memory in bytes, that usages are relative to; 0 = neither reserved nor limited.
+/// The CPU (millicores) and memory (bytes) that utilization is relative to; 0 if there is neither a reservation nor a
+/// limit.
 fn reserved(spec: &ServiceSpec) -> (u64, u64) {
     let bound = |reserved: u64, limit: u64| if reserved > 0 { reserved } else { limit };
     let (reservation, limit) = (spec.resources.reservation, spec.resources.limit);
@@ -179,7 +180,7 @@ pub fn busy(
     let (mut used, mut known, mut all) = (0, 0, 0);
     for instance in serving {
         all += 1;
-        // The newest sample may still include the start.
+        // The latest sample may still include the startup cost.
         let is_settled =
             first_ready(instance).is_some_and(|ready| now.since(ready) >= MAX_INTERVAL + TRANSIT);
         if let Some(usage) = usage(instance).filter(|_| is_settled) {
@@ -210,7 +211,7 @@ fn state_of(instance: &Instance) -> SampleState {
     }
 }
 
-/// When the current attempt began.
+/// When the current attempt started.
 fn assigned(instance: &Instance) -> Timestamp {
     let attempt = instance.observed.progress.attempt;
     let mut steps = instance.history.iter().filter(|step| step.progress.attempt == attempt);
@@ -270,7 +271,7 @@ mod tests {
         cluster: Cluster,
         service: ServiceId,
         scaler: Autoscaler,
-        /// CPU in thousandths of a core and megabytes of memory, for each second since the beginning.
+        /// Usage for each simulated second, as both millicores and megabytes.
         used: Vec<u64>,
     }
 

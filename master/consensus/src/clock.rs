@@ -10,7 +10,7 @@ use std::{
 use skein_common::Timestamp;
 use tokio::time::Instant;
 
-/// A wall clock that differs from the expected time by more than this was set, and did not just drift.
+/// A wall clock that deviates from the expected time by more than this has been stepped; it has not just drifted.
 const SET: Duration = Duration::from_secs(5);
 
 /// The wall clock.
@@ -23,7 +23,7 @@ pub fn now() -> Timestamp {
 /// The cluster follows a clock that was set forward only after this time, so a clock that jumps and returns has no
 /// effect.
 const SET_FOR: Duration = Duration::from_secs(60);
-/// A master that has started gets to know the clocks of the others within this time.
+/// A master learns the other masters' clocks within this time after startup.
 const JUST_STARTED: Duration = Duration::from_secs(60);
 
 /// The cluster's time, as computed by one master.
@@ -41,15 +41,15 @@ pub struct ClusterClock(Mutex<Reading>);
 
 #[derive(Debug, Default)]
 struct Reading {
-    /// Set while the cluster's time is ahead of the wall clocks: a cluster time, and the moment at which it was valid.
+    /// Set while cluster time is ahead of the wall clocks: a cluster time, and the instant at which it was valid.
     ahead: Option<(Timestamp, Instant)>,
     /// The last accepted wall-clock time, and when it was accepted.
     believed: Option<(Timestamp, Instant)>,
     /// When the wall clocks were first seen ahead of the accepted time.
     set_at: Option<Instant>,
-    /// When this master first asked for the time.
+    /// When this master first read the cluster time.
     began: Option<Instant>,
-    /// The most clocks of other masters that were known at a time.
+    /// The largest number of peer clocks that were known at the same time.
     others: usize,
 }
 
@@ -75,7 +75,7 @@ impl Reading {
         }
         self.others = self.others.max(others.len());
         let Some((time, since)) = self.believed else {
-            // If the two median clocks differ, take the time between them that is nearest to the newest command's.
+            // If the two median clocks differ, clamp the latest command's time to the range between them.
             let time = applied.clamp(earlier, later);
             self.believed = Some((time, instant));
             return time;
@@ -128,7 +128,7 @@ impl ClusterClock {
     }
 }
 
-/// A moment of the wall clock, together with a monotonic clock that measures the time since.
+/// A wall-clock timestamp, paired with a monotonic instant that measures the time elapsed since.
 #[derive(Debug, Clone, Copy)]
 pub struct Beginning {
     pub at: Timestamp,
@@ -146,7 +146,7 @@ impl Beginning {
         self.since.elapsed()
     }
 
-    /// Returns by how much the wall clock was set since then, forward or back; `None` if it was not set.
+    /// Returns how far the wall clock has been stepped since then, in either direction; `None` if it has not.
     #[must_use]
     pub fn clock_set(&self) -> Option<Duration> {
         let (wall, expected) = (now(), self.at + self.elapsed());
@@ -173,7 +173,7 @@ mod tests {
             let wall = start + after(seconds);
             clock.at(start + after(applied), wall, &[], began + after(seconds))
         };
-        // Seconds since the start: time of the newest command, wall clock, expected cluster time.
+        // Seconds since the start: time of the latest command, wall clock, expected cluster time.
         for (applied, wall, expected) in [
             (0, 1, 1),
             (3_600, 10, 3_600),

@@ -14,7 +14,7 @@ use skein_common::load::Latencies;
 use skein_master_metrics::catalogue::Timing;
 use skein_master_state::command::Actor;
 
-/// Quantiles cover two of these windows.
+/// Quantiles cover the current and the previous window.
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// Measures how long an operation takes.

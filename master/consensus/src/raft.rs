@@ -66,7 +66,7 @@ pub fn term_of(id: &LogId) -> u64 {
     id.committed_leader_id().term
 }
 
-/// A master as the Raft membership knows it.
+/// A master's entry in the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MemberNode {
     pub name: String,
@@ -74,10 +74,10 @@ pub struct MemberNode {
     pub cluster_address: String,
 }
 
-/// Raft's number for the master with this name: FNV-1a of the name, never zero.
+/// The Raft ID of the master with this name: the FNV-1a hash of the name, never zero.
 ///
-/// It is derived from the name, so that every master computes the same initial membership without communication. Two
-/// names with the same number are rejected wherever members are compared (`store/membership.rs`).
+/// Deriving the ID from the name lets every master compute the same initial membership without communication. Hash
+/// collisions are rejected wherever members are compared (`store/membership.rs`).
 #[must_use]
 pub fn member_id(name: &str) -> u64 {
     fnv1a(name.as_bytes()).max(1)
@@ -89,7 +89,7 @@ pub fn fnv1a(bytes: &[u8]) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Synchronised clocks of two machines differ by less than this.
+/// Maximum skew between the synchronized clocks of two machines.
 const MAX_AHEAD: Duration = Duration::from_secs(1);
 
 /// Why a command from a peer is rejected.
@@ -101,7 +101,7 @@ pub enum FromPeerError {
     Encoding(#[from] rmp_serde::encode::Error),
 }
 
-/// A command as the log carries it. The master that proposes it encodes it once; after that only the bytes are copied.
+/// A command as stored in the log. The proposing master encodes it once; after that, only the bytes are copied.
 #[derive(Clone)]
 pub struct Proposal {
     bytes: Bytes,
@@ -118,8 +118,8 @@ impl Proposal {
         Ok(Self { bytes: bytes.into(), command: Some(Arc::new(Mutex::new(Some(command)))) })
     }
 
-    /// Accepts bytes from a peer only if they are a valid command. A command whose time is ahead of `now` is rejected,
-    /// because it would advance the time of the whole cluster.
+    /// Accepts bytes from a peer only if they are a valid command. A timestamp more than `MAX_AHEAD` ahead of `now` is
+    /// replaced with `now`, because it would advance the time of the whole cluster.
     pub fn from_peer(bytes: Bytes, now: Timestamp) -> Result<Self, FromPeerError> {
         let command = Command::from_bytes(&bytes)?;
         if command.at > now + MAX_AHEAD {
@@ -205,17 +205,17 @@ impl<'de> Deserialize<'de> for Proposal {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Response(pub Option<Result<Outcome, Rejection>>);
 
-/// How often Raft sends heartbeats, elects and takes snapshots, and how much log it keeps.
+/// Raft's heartbeat interval, election timeouts, snapshot policy and log retention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat_ms: u64,
-    /// No follower starts an election after less silence than one and a half times this.
+    /// A follower waits at least 1.5 times this long without a heartbeat before it starts an election.
     pub election_min_ms: u64,
-    /// Every follower starts an election after this much silence.
+    /// Every follower starts an election after this long without a heartbeat.
     pub election_max_ms: u64,
     /// Entries applied between two snapshots.
     pub snapshot_every: u64,
-    /// Entries kept behind a snapshot, so that a member that was away briefly catches up from the log.
+    /// Entries retained behind a snapshot, so that a member that was briefly offline can catch up from the log.
     pub keep_entries: u64,
     /// Bytes of entries between two snapshots, unless the snapshot itself is larger.
     pub snapshot_bytes: u64,
@@ -275,17 +275,17 @@ impl Timing {
             // openraft's deadline for a *whole* snapshot; liveness is checked per chunk (network.rs).
             install_snapshot_timeout: 600_000,
             backoff: "100ms 200ms 400ms ...1s".to_owned(),
-            // With pre-vote, a member that was cut off, or that receives but cannot send, asks before it raises the
-            // term. It cannot depose a leader that the others still hear (fault 7, 9).
+            // With pre-vote, a member that is partitioned, or can receive but not send, polls the others before it
+            // increments its term. It cannot depose a leader that they can still reach (fault 7, 9).
             enable_pre_vote: Some(true),
-            // A leader that can send but not receive would keep its followers for ever. Once it has lost its quorum it
-            // is silent for this long, so that they elect another leader (fault 7).
+            // A leader that can send but not receive would keep its followers forever. After losing its quorum, it
+            // stops sending for this long so that they elect another leader (fault 7).
             quorum_loss_probe_interval: Some(self.election_max_ms + self.heartbeat_ms),
-            // A member that returns with less than it acknowledged stops itself as soon as it learns of it (`RaftServer`).
-            // Without this setting openraft's leader would panic meanwhile.
+            // A member that restarts without entries that it had acknowledged exits as soon as it detects this
+            // (`RaftServer`). Without this setting, openraft's leader would panic in the meantime.
             allow_log_reversion: Some(true),
-            // Our state machine is volatile. A restarted leader that continued without an election would answer
-            // "linearizable" reads from a state before its restart.
+            // The state machine is volatile. A restarted leader that resumed without an election would serve
+            // "linearizable" reads from a stale state.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn member_ids_are_stable_for_ever() {
-        // These numbers are stored in logs on disk. FNV-1a of "" is its offset basis.
+        // These IDs are stored in logs on disk. FNV-1a of "" is its offset basis.
         for (name, id) in [("", 0xcbf2_9ce4_8422_2325), ("a", 0xaf63_dc4c_8601_ec8c)] {
             assert_eq!(member_id(name), id);
         }
@@ -345,7 +345,7 @@ mod tests {
             let proposal = Proposal::encode(command.clone(), level).unwrap();
             assert!(sizes.contains(&proposal.bytes().len()), "{proposal:?} at level {level}");
             assert_eq!(Proposal::from_log(proposal.bytes().clone()).decode().unwrap(), command);
-            // The fingerprints of repeated requests stay the same.
+            // The fingerprints of retried requests stay the same.
             assert_eq!(command.to_bytes().unwrap(), all_fields);
             assert!(all_fields.len() > 1_300, "{}", all_fields.len());
         }
@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn default_values_are_stable_for_ever() {
-        // Entries on disk lack them. Another default would change the meaning of old entries.
+        // Entries on disk omit default values, so changing a default would change the meaning of old entries.
         let spec = ServiceSpec::new("web", ContainerSpec::new("nginx"));
         let entry = without_defaults(OldestReader::V0_2, || rmp_serde::to_vec_named(&spec)).unwrap();
         let read: ServiceSpec = rmp_serde::from_slice(&entry).unwrap();

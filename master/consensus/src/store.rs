@@ -97,7 +97,7 @@ pub struct StoreOptions {
     pub trust: Trust,
     /// The version that this master advertises to its peers. Tests set it to simulate an earlier version.
     pub version: MasterVersion,
-    /// How long all masters must have supported a new feature level before the cluster rises to it.
+    /// How long all masters must have supported a new feature level before the cluster is upgraded to it.
     pub upgrade_delay: Duration,
     /// Called when the storage fails or the log cannot be applied.
     pub fatal: FatalHandler,
@@ -121,7 +121,7 @@ impl StoreOptions {
     }
 }
 
-/// Why a store cannot be opened. The messages name the file and what to do.
+/// Why a store cannot be opened. The messages include the file and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot use the data directory {}", folder.display())]
@@ -153,7 +153,7 @@ impl From<SnapshotError> for OpenError {
     }
 }
 
-/// A command that a quorum has stored permanently, and its result.
+/// A command that a quorum has stored durably, and its result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Committed {
     /// Index of its log entry. `snapshot()` on the master that was called contains it, unless that master lags more
@@ -188,7 +188,7 @@ pub(crate) struct Inner {
     batches: batch_proposals::Batches,
     /// Held while this master changes the membership.
     membership: tokio::sync::Mutex<()>,
-    /// Names of the masters whose states differed at the last comparison of this leader.
+    /// Names of the masters whose states had diverged at this leader's last comparison.
     differing: Mutex<BTreeSet<String>>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -209,7 +209,7 @@ fn open_files(options: &StoreOptions) -> Result<Opened, OpenError> {
     let folder: &Path = &options.data_dir;
     std::fs::create_dir_all(folder)
         .map_err(|source| OpenError::Folder { folder: folder.to_owned(), source })?;
-    // The log is opened first, because that locks the folder.
+    // Open the log first, because that locks the directory.
     let (log, closed) = LogStore::open(&folder.join("log"), options.log, options.fatal.clone())?;
     let identity = Identity::open(folder, &options.me.name, &options.initial_masters)?;
     let snapshots = SnapshotFolder::open(&folder.join("snapshots"))?;
@@ -229,13 +229,13 @@ fn raft_config(options: &StoreOptions) -> Result<Arc<openraft::Config>, OpenErro
     config.map_err(|error| OpenError::Timing(error.to_string()))
 }
 
-/// A vote counts as data, too: a master that voted at the first start may have no entries yet.
+/// A vote also counts as data: a master that voted during bootstrap may have no entries yet.
 fn admission(log: &LogReader, published: &Published, options: &StoreOptions) -> Admission {
     let has_data = log.standing() != (0, 0) || published.applied.borrow().0 > 0;
     Admission::new(has_data, !options.initial_masters.is_empty())
 }
 
-/// Sends heartbeats while this master leads, and publishes who leads.
+/// Sends heartbeats while this master is the leader, and publishes leadership changes.
 fn follow_leadership(
     options: &StoreOptions,
     raft: &Raft,
@@ -260,7 +260,7 @@ impl Store {
     /// Opens this master's data and joins its cluster. The cluster port must be served (see
     /// [`RaftServer`]), so that the others can reach this master.
     pub fn open(options: StoreOptions) -> BoxFuture<'static, Result<Self, OpenError>> {
-        // Boxed, so that all of openraft is compiled here and not in the crate that waits for it.
+        // Boxed, so that all of openraft is compiled here and not in the crate that awaits it.
         Box::pin(Self::assemble(options))
     }
 
@@ -326,7 +326,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Starts what the store does by itself until it is closed.
+    /// Starts the background tasks, which run until the store is closed.
     fn start_tasks(&self) {
         self.0.tasks.spawn(self.clone().keep_votes().boxed());
         self.0.tasks.spawn(self.clone().watch_disk().boxed());
@@ -412,7 +412,7 @@ impl Store {
             }
             let closed = self.0.closed.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(closed) = closed {
-                // An error means that the writer has already ended.
+                // An error means that the writer has already exited.
                 let _ = closed.await;
             }
         })
@@ -420,7 +420,7 @@ impl Store {
 }
 
 impl Inner {
-    /// A leader that has not heard from a quorum for this long has lost it.
+    /// A leader loses its quorum after this long without a response from it.
     fn lease(&self) -> Duration {
         Duration::from_millis(self.timing.lease_ms())
     }

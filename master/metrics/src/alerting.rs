@@ -27,10 +27,10 @@ pub use self::{
 
 /// The alert that each master sends on its own while it sees no leader, because rules are not evaluated without one.
 pub const NO_LEADER: &str = "NoLeader";
-/// Maximum number of alerts from one rule. More are caused by a mistake in its expression.
+/// Maximum number of alerts per rule. Exceeding it indicates a mistake in the expression.
 pub const MAX_ALERTS_OF_RULE: usize = 500;
 
-/// The leader's own data on rules and notifications, in memory.
+/// The leader's in-memory status of rules and notifications.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AlertFacts {
     pub receivers: BTreeMap<String, ReceiverTally>,

@@ -58,7 +58,7 @@ pub struct ClusterFacts<'a> {
     pub series: StoreFacts,
     pub alerts: &'a AlertFacts,
     pub backups: BackupFacts,
-    /// How far the leader's clock was changed recently.
+    /// The size of a recent step of the leader's clock.
     pub clock_set: Duration,
 }
 
@@ -70,18 +70,18 @@ pub struct StoreFacts {
     pub dropped: Dropped,
 }
 
-/// Backups that the leader makes by schedule. Nothing is known if it makes none.
+/// Status of the leader's scheduled backups. All fields are `None` if it takes none.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackupFacts {
-    /// When the last good one was made.
+    /// When the last successful backup was taken.
     pub last: Option<Timestamp>,
-    /// When the last good one will be too old.
+    /// When the last successful backup becomes too old.
     pub overdue_at: Option<Timestamp>,
     /// Whether the latest backup failed the last restore test.
     pub restore_failed: Option<bool>,
 }
 
-/// The data of a master about itself.
+/// A master's own status.
 #[derive(Debug, Clone, Default)]
 pub struct MasterFacts {
     pub name: String,
@@ -95,7 +95,7 @@ pub struct MasterFacts {
     pub snapshot: u64,
     pub members: Vec<MemberFacts>,
     pub fsync: Timing,
-    /// Number of applied commands, by their author and by whether they were accepted.
+    /// Number of applied commands, by actor and by whether they were accepted.
     pub commands: BTreeMap<(String, bool), u64>,
     pub started_at: Timestamp,
     pub memory_bytes: u64,
@@ -107,7 +107,7 @@ pub struct MasterFacts {
 pub struct MemberFacts {
     pub name: String,
     pub is_voter: bool,
-    /// The last position that is known to be in the member's log. Only the leader knows this of other members.
+    /// The highest index known to be in the member's log. For other members, only the leader knows this.
     pub matched: Option<u64>,
     /// Its state differed from the majority's at the last comparison. Only the leader knows this.
     pub state_differs: bool,
@@ -206,7 +206,7 @@ pub fn of_past(
     samples.0
 }
 
-/// Computes the metrics of a master about itself.
+/// Computes a master's own metrics.
 #[must_use]
 pub fn of_master(facts: &MasterFacts) -> Vec<Sample> {
     let mut samples = Samples::default();
@@ -214,8 +214,7 @@ pub fn of_master(facts: &MasterFacts) -> Vec<Sample> {
     samples.0
 }
 
-/// Writes samples in the text format of Prometheus, in the order of the catalogue. The parts of a summary follow its
-/// name.
+/// Writes samples in the Prometheus text format, in the order of the catalogue. The parts of a summary follow its name.
 #[must_use]
 pub fn expose(mut samples: Vec<Sample>) -> String {
     let place = |name: &str| MASTERS.iter().position(|metric| metric.name == name);
@@ -251,7 +250,6 @@ fn write_head(text: &mut Exposition, metric: &Metric) {
     text.family(metric.name, metric.kind, metric.help);
 }
 
-/// The seconds since `earlier`.
 pub(super) fn seconds_since(now: Timestamp, earlier: Timestamp) -> f64 {
     now.since(earlier).as_secs_f64()
 }

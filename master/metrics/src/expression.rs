@@ -22,8 +22,8 @@ pub use self::eval::{Element, EvalError, Source, Value};
 pub const MAX_EXPRESSION: usize = 4096;
 /// Maximum nesting of parentheses, functions and operators.
 const MAX_DEPTH: usize = 64;
-/// Maximum number of operators and selections in an expression. `a + b + c` gives a tree as deep as it is long, which
-/// needs stack space when it is traversed. Each selection is read separately.
+/// Maximum number of operators and selectors in an expression. `a + b + c` produces a tree as deep as it is long, and
+/// traversing it uses stack space. Each selector is read separately.
 const MAX_PARTS: usize = 128;
 
 /// A parsed expression. It is displayed as the user wrote it.
@@ -69,9 +69,9 @@ struct Binary {
 struct Matching {
     /// `None` = by all labels.
     on: Option<Grouping>,
-    /// The side on which several elements can match one of the other side.
+    /// The "many" side of a many-to-one match.
     many: Option<Side>,
-    /// Labels that are copied from the side with single elements.
+    /// Labels that are copied from the "one" side.
     include: Vec<String>,
 }
 
@@ -187,7 +187,7 @@ impl BinaryOp {
         matches!(self, Self::And | Self::Or | Self::Unless)
     }
 
-    /// Operators with a higher value bind more strongly.
+    /// The operator's precedence. Higher values bind more tightly.
     const fn strength(self) -> u8 {
         match self {
             Self::Or => 1,
@@ -220,7 +220,7 @@ impl Node {
         }
     }
 
-    /// Whether the expression can hold because data is missing.
+    /// Whether the expression can be true because data is missing.
     fn asks_absence(&self) -> bool {
         match self {
             Self::Number(_) | Self::Select { .. } => false,
@@ -254,7 +254,7 @@ impl Node {
         }
     }
 
-    /// Calls `see` with every selection. With `is_needed`, leaves out those whose absence is tested.
+    /// Calls `see` for every selector. If `is_needed` is set, skips selectors that are tested for absence.
     fn selections<'a>(&'a self, is_needed: bool, see: &mut impl FnMut(&'a Selector, Duration)) {
         match self {
             Self::Number(_) => {}
@@ -273,7 +273,8 @@ impl Node {
 }
 
 impl Expression {
-    /// The selections that need data, without those whose absence is tested, and how far each looks back.
+    /// The selectors that need data, and how far back each one reads. Selectors that are tested for absence are
+    /// omitted.
     #[must_use]
     pub fn selections(&self) -> Vec<(&Selector, Duration)> {
         let mut found = Vec::new();
@@ -281,7 +282,7 @@ impl Expression {
         found
     }
 
-    /// All selections, including those whose absence is tested.
+    /// All selectors, including those that are tested for absence.
     #[must_use]
     pub fn reads(&self) -> Vec<(&Selector, Duration)> {
         let mut found = Vec::new();
@@ -289,7 +290,7 @@ impl Expression {
         found
     }
 
-    /// Whether the expression can hold because data is missing, as with `absent`, `unless` and `count(…) < 3`.
+    /// Whether the expression can be true because data is missing, as with `absent`, `unless` and `count(…) < 3`.
     #[must_use]
     pub fn asks_absence(&self) -> bool {
         self.root.asks_absence()

@@ -15,7 +15,7 @@ use skein_common::{
 use super::series::{RECORD_EVERY, STALE_AFTER, Series, SeriesStore};
 use crate::expression::{EvalError, Expression, Source};
 
-/// Maximum number of points that an evaluation may read. This takes some hundred milliseconds and at most 80 MB.
+/// Maximum number of points that an evaluation may read. This takes a few hundred milliseconds and at most 80 MB.
 const MAX_TOUCHED: usize = 5_000_000;
 /// Maximum number of values in a result, with 8 bytes each. The labels of a series count as `LABELS_COST` values.
 const MAX_TOLD: usize = 400_000;
@@ -43,7 +43,7 @@ pub struct Answer {
     pub start: Timestamp,
     /// Ordered by labels.
     pub curves: Vec<Curve>,
-    /// Number of series beyond the limit of a result.
+    /// Number of series that were omitted because the result reached its size limit.
     pub left_out: usize,
 }
 
@@ -63,7 +63,7 @@ impl Moments {
     /// Only the latest recording.
     pub const NOW: Self = Self { count: 1, step: RECORD_EVERY };
 
-    /// As many times as fit into the range. They are not closer together than recordings.
+    /// As many evaluation times as fit in the range. The step is at least the recording interval.
     #[must_use]
     pub fn within(range: Duration, step: Duration) -> Self {
         let step = step.max(RECORD_EVERY);
@@ -103,7 +103,7 @@ impl<'a> Query<'a> {
         moments: Moments,
     ) -> Result<Self, QueryError> {
         let start = store.newest() - moments.range();
-        // Each selection is copied only once, but counted for each use.
+        // Each selector is copied only once, but counted for each use.
         let mut selectors: Vec<(&Selector, usize)> = Vec::new();
         let (mut series, mut touched, mut back) = (0, 0_usize, STALE_AFTER);
         for (selector, of_it) in expression.reads() {
@@ -150,7 +150,7 @@ impl<'a> Query<'a> {
 }
 
 impl Source for Query<'_> {
-    /// Whether a series still exists is decided for the time of evaluation, not for now. Its points show this.
+    /// Staleness is determined from the points at each evaluation time, not from the current time.
     fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, _is_now: bool) -> Vec<Series> {
         let read = self.read.iter().find(|(known, _)| *known == selector);
         let mut found = Vec::new();
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!((answer.curves.len(), answer.left_out), (15_384, 4_616));
         let error = ask(&store, "many", 3600, 15).expect_err("241 moments").to_string();
         assert!(error.starts_with("the query reads 20000 series at 241 steps"), "{error}");
-        // A selection is counted each time it is used.
+        // A selector is counted each time it is used.
         let moments = Moments::within(Duration::from_secs(1200), RECORD_EVERY);
         assert!(Query::read(&store, &"many".parse().expect("once"), moments).is_ok());
         let error = ask(&store, "many + many", 1200, 15).expect_err("twice").to_string();

@@ -21,7 +21,7 @@ pub const RECORD_EVERY: Duration = Duration::from_secs(15);
 /// A series is stale when its latest point is this much older than the latest recording, which means that it was absent
 /// from three recordings.
 pub const STALE_AFTER: Duration = Duration::from_secs(45);
-/// Only series of single instances have this label. There are many of them, so they are kept for a shorter time.
+/// Only per-instance series have this label. They are numerous, so their retention is shorter.
 pub const INSTANCE_LABEL: &str = "instance_id";
 /// Maximum time between two points of one run.
 const GAP: Duration = Duration::from_secs(38);
@@ -54,9 +54,9 @@ pub struct Series {
 /// Limits of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SeriesLimits {
-    /// How long series of the cluster, of nodes and of services are kept.
+    /// Retention of cluster, node and service series.
     pub keep: Duration,
-    /// How long series of single instances are kept.
+    /// Retention of per-instance series.
     pub keep_instances: Duration,
     /// Maximum number of series. Further ones are dropped.
     pub series: usize,
@@ -87,7 +87,7 @@ pub struct Dropped {
     pub invalid: u64,
 }
 
-/// A time during which the value stayed the same.
+/// An interval during which the value was constant.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Run {
     /// In ticks since the origin of the store.
@@ -105,7 +105,7 @@ pub struct SeriesStore {
     limits: SeriesLimits,
     /// The time of tick 0.
     origin: Option<Timestamp>,
-    /// Time of the newest recording.
+    /// Time of the latest recording.
     newest: Timestamp,
     series: BTreeMap<&'static str, BTreeMap<Labels, Runs>>,
     count: usize,
@@ -152,7 +152,7 @@ impl SeriesStore {
         self.shrink();
     }
 
-    /// Removes series of single instances when there is no room for the others.
+    /// Evicts per-instance series when the other series would not fit.
     fn make_room(&mut self, others: &[Sample]) {
         let free = self.limits.series.saturating_sub(self.count);
         if others.len() <= free {
@@ -165,7 +165,7 @@ impl SeriesStore {
         if lacking == 0 {
             return;
         }
-        // Removes some more than necessary, because further services may follow soon.
+        // Evict more than necessary, because more services may follow soon.
         lacking += self.limits.series / 64;
         self.retain(|_, labels, _| {
             let goes = lacking > 0 && is_of_instance(labels);
@@ -225,7 +225,7 @@ impl SeriesStore {
         });
     }
 
-    /// Removes series that no longer exist first, and then the oldest data of the others.
+    /// Evicts stale series first, then the oldest data of the remaining series.
     fn shrink(&mut self) {
         let before = self.runs;
         let (mut keep, mut keep_instances) = (self.limits.keep, self.limits.keep_instances);

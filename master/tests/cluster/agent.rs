@@ -55,7 +55,7 @@ pub async fn client(address: SocketAddr) -> AgentServiceClient<tonic::transport:
 }
 
 impl Agent {
-    /// Opens a session and says Hello.
+    /// Opens a session and sends Hello.
     pub async fn connect(address: SocketAddr, hello: Hello) -> Self {
         let wire = (&hello).into();
         Self::connect_as(address, hello, wire).await
@@ -84,7 +84,7 @@ impl Agent {
     }
 
     pub async fn send(&self, message: session_request::Message) {
-        // An ended session does not accept the message; the next read shows that.
+        // A closed session drops the message, and the next read reports that.
         let _ = self.out.send(v1::SessionRequest { message: Some(message) }).await;
     }
 
@@ -124,7 +124,7 @@ impl Agent {
         }
     }
 
-    /// The only instance in the next increment.
+    /// The only instance in the next delta.
     pub async fn assigned(&mut self) -> (InstanceId, Desired) {
         match self.update().await.content {
             AssignmentContent::Delta { upserts, .. } if upserts.len() == 1 => {
@@ -134,7 +134,7 @@ impl Agent {
         }
     }
 
-    /// Waits for the end of the session and returns its status.
+    /// Waits until the session closes, and returns its status.
     pub async fn end(&mut self) -> Status {
         loop {
             if let Err(status) = self.next().await {

@@ -36,15 +36,14 @@ async fn a_master_says_what_it_would_decide() {
         now: at(0),
         ..Default::default()
     };
-    // 850 of 1000 is 85 %. With the silent instance counted as idle it is 56 %, outside 50 ± 10 %, so
-    // 3 · 1.12 = 4.
+    // 850 of 1000 is 85 %. With the unmeasured instance counted as idle it is 56 %, outside 50 ± 10 %, so 3 · 1.12 = 4.
     let answer = client.evaluate(request.clone()).await.unwrap().into_inner();
     assert_eq!((answer.replicas, answer.reason.as_str()), (4, "AsMeasured"), "{answer:?}");
     assert_eq!(answer.proposals[0].missing, 1);
     assert!(answer.explanation.starts_with("3 → 4; cpu 85 of 50 → 4, 1 without a reading"), "{answer:?}");
     assert!(!answer.alternatives.is_empty());
 
-    // Without readings the number stays the same. A wish of a minute ago delays a change.
+    // Without readings, the replica count is unchanged. A proposal from a minute ago delays the scale-down.
     let silent = v1::EvaluateRequest { instances: vec![instance(None); 3], ..request.clone() };
     let answer = client.evaluate(silent).await.unwrap().into_inner();
     assert_eq!((answer.replicas, answer.reason.as_str(), answer.wish), (3, "MetricsBroken", None));
@@ -64,7 +63,7 @@ async fn what_a_request_leaves_out_is_as_if_all_were_well() {
     let mut client = cluster.autoscale(0);
     let mut decide = async |request| client.evaluate(request).await.unwrap().into_inner();
 
-    // Knative with eight ready instances: 100 requests at 10 for each instance, and then 50, are no burst.
+    // Knative with eight ready instances: 100 requests at 10 per instance, and then 50, are not a burst.
     let targets = v1::AutoscaleTargets { in_flight: Some(10.0), ..Default::default() };
     let policy = v1::AutoscalePolicy { min: Some(0), max: 100, targets: Some(targets), ..Default::default() };
     let asked = |current, value: f64, recent| v1::EvaluateRequest {
@@ -85,7 +84,7 @@ async fn what_a_request_leaves_out_is_as_if_all_were_well() {
         assert_eq!(answer.replicas, expected, "{answer:?}");
     }
 
-    // Stopped by a user: no instances, whatever the metrics ask for.
+    // Stopped by a user: no instances, regardless of the metrics.
     let answer = decide(v1::EvaluateRequest {
         policy: Some(v1::AutoscalePolicy { min: None, ..policy.clone() }),
         ..asked(0, 25.0, 25.0)
@@ -93,7 +92,7 @@ async fn what_a_request_leaves_out_is_as_if_all_were_well() {
     .await;
     assert_eq!((answer.replicas, answer.reason.as_str(), answer.wish), (0, "Stopped", Some(3)));
 
-    // Kubernetes: the usage of an instance that has just started is no sign of load.
+    // Kubernetes: the usage of an instance that has just started does not indicate load.
     let cpu = |millis, started| v1::InstanceSample {
         readings: vec![v1::MetricSample { metric: "cpu".into(), value: millis, ..Default::default() }],
         started,

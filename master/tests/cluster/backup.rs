@@ -65,13 +65,13 @@ impl Machine {
         master
     }
 
-    /// Root on this machine.
+    /// Connects as root over this machine's Unix socket.
     fn root(&self) -> Channel {
         let socket = self.path("m1.sock");
         Endpoint::from_shared(format!("unix:{}", socket.display())).unwrap().connect_lazy()
     }
 
-    /// Runs a command of the manual, with the files and folders of this machine.
+    /// Runs a command from the manual, with this machine's files and directories.
     async fn run(&self, command: &str) {
         let data = self.path("data").display().to_string();
         let words = command.split_whitespace().map(|word| match word {
@@ -101,7 +101,7 @@ fn skein_program() -> PathBuf {
     test.parent().unwrap().with_file_name("skein")
 }
 
-/// Skein's commands in the shell blocks below a heading of the page about backups.
+/// The Skein commands in the shell blocks under a heading of `docs/backup.md`.
 fn commands(heading: &str) -> Vec<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/backup.md");
     let page = fs::read_to_string(page).unwrap();
@@ -165,7 +165,7 @@ async fn a_cluster_is_restored_from_nothing_with_the_commands_of_the_manual() {
     assert_eq!(master.store().snapshot().recovery(), None);
     master.halt().await;
 
-    // A second try with the same backup is above the first one, so agents obey it.
+    // Restoring the same backup again yields a higher term and revision, so agents accept the new master.
     machine.run(&commands[0]).await;
     let master = machine.start(false).await;
     let second = master.store().status();

@@ -41,9 +41,9 @@ use crate::harness::{Cluster, soon, until};
 /// What happens to one connection.
 enum Gate {
     Open,
-    /// The server answers with these bytes.
+    /// The server responds with these bytes.
     Answers(&'static str),
-    /// The connection breaks when the server has this many bytes of the request.
+    /// The connection drops after the server has received this many bytes of the request.
     BreaksAfter(u64),
 }
 
@@ -90,7 +90,7 @@ impl Server {
     }
 
     fn bucket(&self, url: &str) -> BucketFolder {
-        // A failed call is repeated twice, at once.
+        // A failed call is retried twice, without delay.
         BucketFolder::new(url, &self.settings()).unwrap().with_pauses(&[Duration::ZERO; 2])
     }
 
@@ -98,12 +98,12 @@ impl Server {
         BackupPlan::new(self.bucket("s3://shop/masters"), "0 3 * * *").unwrap()
     }
 
-    /// The folder in the bucket, as it is on the disk of the server.
+    /// The directory on the server's disk that backs the bucket prefix.
     fn masters(&self) -> PathBuf {
         self.folder.path().join("shop/masters")
     }
 
-    /// The names of the files in this folder, sorted.
+    /// The sorted names of the files under the prefix.
     fn files(&self) -> Vec<String> {
         let entries = fs::read_dir(self.masters()).into_iter().flatten();
         let mut names: Vec<_> =
@@ -171,7 +171,7 @@ async fn the_leader_keeps_its_backups_in_a_bucket_from_which_a_cluster_is_restor
     assert!(restored.to_string().starts_with("m1 is now the only master"), "{restored}");
 }
 
-/// Writes a backup into the folder of the bucket.
+/// Writes a backup under the bucket prefix.
 fn put(server: &Server, name: &str, header: &Header) {
     fs::create_dir_all(server.masters()).unwrap();
     let out = fs::File::create(server.masters().join(name)).unwrap();
@@ -219,7 +219,7 @@ async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
     let plan = server.plan();
     let backups = Backups::new(cluster.master(0).store().clone(), Security::default(), Some(plan.clone()));
 
-    // The list works. Every upload breaks off within the body, which is longer than 1 kB.
+    // Listing succeeds. Every upload is interrupted within the body, which is longer than 1 kB.
     cluster.apply(0, &replicated("web", 3)).await;
     server.next([Gate::Open, Gate::BreaksAfter(1_500), Gate::BreaksAfter(1_500), Gate::BreaksAfter(1_500)]);
     let failed = backups.save(&plan).await.unwrap_err().to_string();
@@ -230,7 +230,7 @@ async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
     );
     assert_eq!((server.files(), backups.problem()), (Vec::new(), Some(failed)));
 
-    // A repeated upload succeeds, and what is read back is wrong.
+    // A retried upload succeeds, but reading it back returns the wrong data.
     let wrong = Gate::Answers("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong");
     server.next([BUSY, Gate::Open, Gate::BreaksAfter(1_500), Gate::Open, wrong]);
     backups.save(&plan).await.unwrap_err();
@@ -241,7 +241,7 @@ async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
     backups.save(&plan).await.unwrap();
     assert_eq!((server.files().len(), backups.problem()), (1, None));
 
-    // The newest backup is damaged later.
+    // The latest backup is corrupted after it was written.
     backups.test_restore(&plan).await.unwrap();
     let newest = server.masters().join(&server.files()[0]);
     let mut content = fs::read(&newest).unwrap();

@@ -62,14 +62,14 @@ async fn work(caller: Caller, name: String, done: Arc<AtomicU32>, stop: Cancella
     }
 }
 
-/// Connects to a master as another one with this key does.
+/// Connects to a master as a peer that has this key.
 async fn connect(master: &MasterHandle, key: &ClusterKey) -> Result<Channel, tonic::transport::Error> {
     let clients = Arc::new(ArcSwap::from_pointee(vec![Masters::new(key).unwrap().client]));
     let endpoint = Endpoint::from_shared(format!("http://{}", master.cluster_address())).unwrap();
     Trust::masters(clients, Arc::default()).connect(&endpoint).await
 }
 
-/// Whether calls over this connection are answered, if only with an error.
+/// Whether calls over this connection get a response, even if it is an error.
 async fn is_open(channel: &Channel) -> bool {
     let answer = ClusterServiceClient::new(channel.clone()).get_status(v1::GetStatusRequest {}).await;
     answer.is_err_and(|refused| reason(&refused) == "NO_TOKEN")
@@ -97,7 +97,7 @@ async fn node(cluster: &Secured) -> (Node, tonic::Streaming<v1::SessionResponse>
     .await
 }
 
-/// Stops the last master and starts it again, with the same ports.
+/// Restarts the last master on the same ports.
 async fn restart_last(cluster: &mut Secured, change: impl AsyncFnOnce(&Secured)) {
     let master = cluster.masters.pop().unwrap();
     let (api_address, cluster_address) = (master.api_address(), master.cluster_address());
@@ -118,7 +118,7 @@ async fn the_cluster_key_is_replaced_while_everything_works() {
     let first = cluster.key();
     SecretServiceClient::new(cluster.root()).set_secret(secret("db", "correct horse")).await.unwrap();
 
-    // Without m3 nothing changes, because it would be left with the former key.
+    // Rotation is rejected while m3 is down, because m3 would be left with the old key.
     restart_last(&mut cluster, async |cluster| {
         let refused = replace(cluster).await.unwrap_err();
         assert_eq!(
@@ -188,7 +188,7 @@ async fn the_cluster_key_is_replaced_while_everything_works() {
         );
     }
 
-    // The agent is asked to connect again, and learns the new pin.
+    // The agent is redirected, reconnects and learns the new pin.
     let redirected = async {
         while !matches!(session.message().await.unwrap().unwrap().message, Some(Message::Redirect(_))) {}
     };

@@ -7,7 +7,7 @@ use tonic::{Code, Request};
 
 use crate::harness::{Cluster, apply_request, details, reason, soon};
 
-/// Names of the fields for which a call was refused.
+/// The names of the fields that caused a call to be rejected.
 fn fields(status: &tonic::Status) -> Vec<String> {
     assert_eq!(reason(status), (Code::InvalidArgument, "INVALID_FIELDS".to_owned()), "{status:?}");
     let violations = details(status).bad_request().unwrap().field_violations.clone();
@@ -106,7 +106,7 @@ async fn an_update_mask_changes_the_fields_it_names() {
     assert_eq!(updated.service.as_ref().unwrap().spec, Some(expected));
     assert_eq!(updated.service.unwrap().generation, created.generation + 1);
 
-    // A repeated request changes nothing, even after another change. The same id with another body is refused.
+    // A retried request has no effect, even after another change. Reusing its ID with a different body is rejected.
     let scale =
         v1::ScaleServiceRequest { service: "web".to_owned(), replicas: Some(1), ..Default::default() };
     cluster.services(0).scale_service(scale).await.unwrap();

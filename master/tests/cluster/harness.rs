@@ -25,7 +25,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::ports::Port;
 
-/// Limit for every wait, also on a busy machine.
+/// Timeout for every wait; long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Polls until `look` returns a value.
@@ -46,7 +46,7 @@ pub async fn soon<T>(what: &str, event: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, event).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
-/// Repeats a question until it has an answer.
+/// Retries `ask` until it returns a value.
 pub async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     soon("the expected answer", async {
         loop {
@@ -59,12 +59,12 @@ pub async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     .await
 }
 
-/// Long timeouts, so that a busy machine alone causes no election.
+/// Long timeouts, so that a busy machine does not trigger an election.
 fn calm() -> Timing {
     Timing { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..Timing::default() }
 }
 
-/// The settings of a master that will be started again: no other test gets its ports meanwhile.
+/// The configuration of a master that will be restarted. Its ports stay reserved, so no other test can take them.
 pub fn restartable(name: &str, data_dir: &Path) -> MasterConfig {
     let reserved = || SocketAddr::from((Ipv4Addr::LOCALHOST, Port::reserve().unwrap().keep()));
     MasterConfig { api_address: reserved(), cluster_address: reserved(), ..MasterConfig::new(name, data_dir) }

@@ -61,8 +61,8 @@ async fn a_new_leader_takes_over_the_sessions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_the_leader_costs_no_timeout() {
-    // No follower would start an election by itself within 9 s, and the servers of a stopping master wait 3 s for open
-    // calls. Stopping and the next write take a tenth of a second.
+    // No follower would start an election within 9 s, and a stopping master waits 3 s for in-flight calls. The shutdown
+    // and the next write normally take a tenth of a second.
     let limit = Duration::from_secs(3);
     let timing = Timing { election_min_ms: 6_000, election_max_ms: 12_000, ..Timing::default() };
     let mut cluster = Cluster::start_with(3, |config| config.timing = timing.clone()).await;

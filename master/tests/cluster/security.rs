@@ -35,7 +35,7 @@ use crate::{
     harness::{apply_request, eventually, restartable},
 };
 
-/// Calls with a token.
+/// Adds a bearer token to each call.
 #[derive(Clone)]
 pub struct Bearer(String);
 
@@ -90,7 +90,7 @@ impl Secured {
         ClusterKey::load(&self.folder.path().join("m1/cluster.key")).unwrap()
     }
 
-    /// One more master, which joins with a token.
+    /// Adds a master, which joins with a token.
     pub async fn add(&mut self) {
         let request = v1::CreateTokenRequest { kind: v1::TokenKind::Master.into(), ..Default::default() };
         let created = eventually(async || {
@@ -99,7 +99,7 @@ impl Secured {
         })
         .await;
         let addresses = vec![self.masters[0].api_address().to_string()];
-        // Also before the membership has the address of a new cluster's first master.
+        // This works even before the membership has the address of a new cluster's first master.
         assert_eq!(created.api_addresses.first(), addresses.first());
         let mut config = self.config(self.masters.len() + 1);
         config.join = Some(Join { token: created.token.parse().unwrap(), addresses });
@@ -114,7 +114,7 @@ impl Secured {
         .await;
     }
 
-    /// Root on the first master.
+    /// Connects as root to the first master.
     pub fn root(&self) -> Channel {
         Endpoint::from_shared(format!("unix:{}", self.socket(1).display())).unwrap().connect_lazy()
     }
@@ -155,13 +155,13 @@ impl Secured {
     }
 }
 
-/// Makes a call with an empty message, and returns the error that comes instead of an answer.
+/// Makes a call with an empty message, and returns the error, if any.
 async fn refusal(channel: &Caller, path: &'static str) -> Option<Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.unwrap();
     let codec = ProstCodec::<(), ()>::default();
     let call = client.streaming(Request::new(tokio_stream::once(())), PathAndQuery::from_static(path), codec);
-    // An answer that lets wait for itself, such as a watch, is an answer.
+    // A call that blocks, such as a watch, counts as accepted.
     tokio::time::timeout(Duration::from_secs(2), call).await.ok()?.err()
 }
 
@@ -207,7 +207,7 @@ async fn every_call_is_open_to_the_roles_that_it_declares() {
     cluster.stop().await;
 }
 
-/// What each master notes about the calls of the test below.
+/// Each master's audit log entries for the calls in the test below.
 const AUDITED: [&str; 3] = [
     "anna ServiceService/ScaleService : NotFound",
     "anna SecretService/SetSecret secret shop_db: Ok",
@@ -231,7 +231,7 @@ async fn masters_join_with_a_token_and_all_of_them_know_each_caller() {
         let caller = cluster.channel(master, &token);
         let who = AccessServiceClient::new(caller.clone()).get_caller(v1::GetCallerRequest {}).await.unwrap();
         assert_eq!(who.into_inner().user.unwrap().name, "anna");
-        // The leader decides, and learns from the follower for whom it asks.
+        // The leader authorizes the call, using the caller's identity that the follower forwards.
         let scale = v1::ScaleServiceRequest {
             service: "nothing".to_owned(),
             replicas: Some(1),
@@ -252,7 +252,7 @@ async fn masters_join_with_a_token_and_all_of_them_know_each_caller() {
             (Code::PermissionDenied, "PERMISSION_DENIED".to_owned())
         );
     }
-    // Each master notes the same about the same calls.
+    // Every master writes the same audit entries for the same calls.
     let audited = |master: &str| {
         let log = std::fs::read_to_string(cluster.folder.path().join(master).join("audit.jsonl"));
         let lines = log.unwrap_or_default().lines().map(audited_call).collect::<Vec<_>>();
@@ -261,12 +261,12 @@ async fn masters_join_with_a_token_and_all_of_them_know_each_caller() {
     for master in ["m1", "m2", "m3"] {
         eventually(async || (audited(master) == AUDITED).then_some(())).await;
     }
-    // A caller cannot name itself.
+    // A caller cannot assert its own identity.
     let mut forged = Request::new(v1::ListUsersRequest {});
     forged.metadata_mut().insert("skein-caller", "\"Root\"".parse().unwrap());
     let refused = AccessServiceClient::new(cluster.channel(1, "")).list_users(forged).await.unwrap_err();
     assert_eq!(reason(&refused), "NO_TOKEN");
-    // A master that starts again needs nothing but its data folder.
+    // A master needs only its data directory to restart.
     let restarted = cluster.masters.remove(2);
     let (api_address, cluster_address) = (restarted.api_address(), restarted.cluster_address());
     restarted.halt().await;
@@ -390,7 +390,7 @@ async fn a_node_speaks_for_itself_until_it_is_removed() {
     .await;
     assert!(!renewed.key.is_empty());
 
-    // Removing a node ends its session at once.
+    // Removing a node closes its session immediately.
     let remove = v1::DeleteNodeRequest { node: "n1".to_owned(), force: true, ..Default::default() };
     let mut nodes = v1::node_service_client::NodeServiceClient::new(cluster.root());
     nodes.delete_node(remove).await.unwrap();

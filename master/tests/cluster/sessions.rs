@@ -73,7 +73,7 @@ async fn an_instance_lives_from_assignment_to_forgotten() {
 async fn agents_of_other_versions_connect_if_they_share_a_protocol() {
     let cluster = Cluster::start(1).await;
     let newest = ProtocolRange::OURS.newest;
-    // The first release tells no range, and its only version is 1.
+    // The first release does not send a range, and supports only version 1.
     for (number, oldest_protocol, newest_protocol) in
         [(1, 0, 0), (2, newest, newest), (3, newest, newest + 2)]
     {
@@ -316,7 +316,7 @@ async fn a_node_that_forgot_is_told_and_believed() {
         state.instance(id).is_none_or(|instance| instance.desired == Desired::Remove).then_some(())
     })
     .await;
-    // The agent returns without the instances that were to be removed meanwhile.
+    // The agent reconnects without the instances that were marked for removal in the meantime.
     let mut again = hello(1);
     again.incarnation = 2;
     let _agent = Agent::join(cluster.address(0), again).await;
@@ -388,7 +388,7 @@ async fn logs_come_from_the_agent_through_any_master() {
     pusher.push_logs(tokio_stream::iter(pushed)).await.unwrap();
     let got = loop {
         let got = soon("a line of the new instance", lines.message()).await.unwrap().unwrap();
-        // The first instance was asked for logs as well, and this agent does not answer for it.
+        // Logs were also requested for the first instance, but this agent does not serve them.
         if got.error.is_empty() {
             break got;
         }

@@ -52,7 +52,7 @@ async fn a_plain_cluster_is_secured_while_it_runs() {
     let plain = eventually(async || welcome(&masters).await).await;
     assert_eq!(plain.join_token, "", "there is no cluster key yet");
 
-    // Each master gets the key and starts again, while the others go on.
+    // Rolling restart: each master gets the key while the others keep running.
     let key = ClusterKey::generate();
     for at in 0..3 {
         let master = masters.remove(at);
@@ -76,7 +76,7 @@ async fn a_plain_cluster_is_secured_while_it_runs() {
         }
     }
 
-    // Agents get a token over the session that they have, and a key with it.
+    // Agents receive a token over their existing session, and use it to register a key.
     let welcome =
         eventually(async || welcome(&masters).await.filter(|welcome| !welcome.join_token.is_empty())).await;
     let mut access = AccessServiceClient::new(endpoint(&masters[0]).connect_lazy());

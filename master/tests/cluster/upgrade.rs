@@ -27,7 +27,7 @@ fn config(folder: &Path, number: usize) -> MasterConfig {
     config
 }
 
-/// Three masters, of which the last one stands for an earlier version.
+/// Starts three masters. The last one simulates an earlier version.
 async fn start(folder: &Path) -> Vec<MasterHandle> {
     ClusterKey::generate().save(&folder.join("cluster.key")).unwrap();
     let mut bound = Vec::new();
@@ -46,7 +46,7 @@ async fn start(folder: &Path) -> Vec<MasterHandle> {
     futures_util::future::try_join_all(starts).await.unwrap()
 }
 
-/// Root on one of the masters.
+/// Connects as root to one of the masters.
 fn root(folder: &Path, number: usize) -> Channel {
     Endpoint::from_shared(format!("unix:{}/m{number}.sock", folder.display())).unwrap().connect_lazy()
 }
@@ -76,7 +76,7 @@ async fn users_and_secrets_wait_for_the_last_master() {
     let folder = folder.path();
     let mut masters = start(folder).await;
     let is_final = |refused: &Status| reason(refused).1 == "UPGRADE_INCOMPLETE";
-    // Also after changes of the leader, even if the earlier version leads.
+    // The rejection persists across leader changes, even when the leader runs the earlier version.
     for leader in ["m3", "m1", "m2"] {
         let request = v1::TransferLeadershipRequest { to: leader.to_owned() };
         eventually(async || {

@@ -55,9 +55,9 @@ struct Repository {
     removed: Vec<String>,
     /// A kind of task that fails, and the error.
     problem: Option<(&'static str, &'static str)>,
-    /// It fails after it has changed volumes.
+    /// The failing task modifies volumes before it fails.
     changes: bool,
-    /// No volume is saved for a copy while a test holds this.
+    /// Tasks that save a copy block while a test holds the write lock.
     copying: Arc<RwLock<()>>,
 }
 
@@ -86,7 +86,7 @@ fn channel(master: &MasterHandle) -> Channel {
     Endpoint::from_shared(format!("http://{}", master.api_address())).unwrap().connect_lazy()
 }
 
-/// Connects the agent of node `n<number>`, which obeys until it is aborted or the test ends.
+/// Connects the agent of node `n<number>`, which executes assignments and tasks until it is aborted or the test ends.
 async fn agent(master: &MasterHandle, number: u64, repository: &Shared) -> JoinHandle<()> {
     agent_as(master, hello(number), repository).await
 }
@@ -116,7 +116,7 @@ async fn agent_as(master: &MasterHandle, hello: Hello, repository: &Shared) -> J
     })
 }
 
-/// Reports assignments as carried out.
+/// Reports assignments as completed.
 async fn obey(agent: &mut Agent, message: Message) {
     let Some(update) = agent.take(message) else { return };
     let assigned = match update.content {
@@ -134,7 +134,7 @@ async fn obey(agent: &mut Agent, message: Message) {
     agent.report(&reports).await;
 }
 
-/// Carries out one task.
+/// Runs one task.
 async fn serve(address: SocketAddr, stream_id: String, node: String, repository: Shared) {
     let (said, queue) = mpsc::channel(4);
     said.send(v1::ServeVolumeTaskRequest { stream_id, ..Default::default() }).await.unwrap();
@@ -148,7 +148,7 @@ async fn serve(address: SocketAddr, stream_id: String, node: String, repository:
         drop(copying.read().await);
     }
     let answer = repository.lock().unwrap().carry_out(&node, task);
-    // The master may have gone. Otherwise it ends the call when it has the answer.
+    // The master may have stopped. Otherwise it closes the call when it receives the response.
     let _ = said.send(answer).await;
     let _end = orders.message().await;
 }
@@ -283,7 +283,7 @@ async fn a_replica_is_backed_up_and_goes_on_with_another_node() {
     let home = ready(&master).await;
     let mut volumes = VolumeServiceClient::new(channel.clone());
 
-    // Each error names what is missing.
+    // Each error reports what is missing.
     for next in
         ["skein cluster config --set volume_backups.location", "skein secret set volume-backup-password"]
     {
@@ -320,7 +320,7 @@ async fn a_replica_is_backed_up_and_goes_on_with_another_node() {
     assert_eq!(restore(&mut volumes, &other).await.unwrap().last(), Some(&restored));
     assert_eq!(ready(&master).await, other);
 
-    // The replica may use its former node again when its old volume is gone.
+    // The replica may use its previous node again when its old volume is gone.
     let former = || {
         let state = master.store().snapshot();
         let service = state.service_by_name("db").unwrap().id;
@@ -331,7 +331,7 @@ async fn a_replica_is_backed_up_and_goes_on_with_another_node() {
     volumes.remove_volume(remove).await.unwrap();
     assert_eq!(former(), Vec::<String>::new());
 
-    // After a failure it runs again, unless its volumes have changed. Then a user decides.
+    // After a failed restore the replica restarts, unless its volumes were modified. In that case a user must decide.
     repository.lock().unwrap().problem = Some(("restore", "disk full"));
     let refused = restore(&mut volumes, "").await.unwrap_err();
     assert_eq!(refused.message(), format!("{other}: disk full"));
@@ -348,7 +348,7 @@ async fn a_replica_is_backed_up_and_goes_on_with_another_node() {
     volumes.release_volumes(release).await.unwrap();
     assert_eq!(ready(&master).await, other);
 
-    // During a recovery it would wait in vain for the end of the instance.
+    // During a recovery, the restore would wait forever for the instance to stop.
     let open = CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: Timestamp::from_unix_ms(1) });
     master.store().propose(Command::by(Actor::User, open)).await.unwrap().outcome.unwrap();
     let refused = restore(&mut volumes, "").await.unwrap_err();
@@ -435,7 +435,7 @@ async fn a_volume_is_copied_through_the_repository_and_leaves_nothing_there() {
     let tasks: Vec<_> = tasks.into_iter().filter_map(|(_, task)| task.task).collect();
     assert_eq!(tasks[1..3], [Task::SaveCopy(saved), Task::RestoreCopy(written)]);
 
-    // Also after a failure, and when the caller has gone.
+    // The copy is also deleted after a failure, and when the caller disconnects.
     repository.lock().unwrap().problem = Some(("restore copy", "disk full"));
     let refused = copy(&mut volumes, "", "new").await.unwrap_err();
     assert_eq!(refused.message(), "n1: disk full");

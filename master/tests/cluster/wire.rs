@@ -87,7 +87,7 @@ async fn clients_may_name_several_masters() {
     cluster.stop().await;
 }
 
-/// The headers of the answer to ListServices, for a client that relies on the server to enforce its deadline.
+/// The response headers of `ListServices`, for a client that relies on the server to enforce its deadline.
 async fn list_services(address: SocketAddr, timeout: &str) -> HeaderMap {
     let connection = TcpStream::connect(address).await.unwrap();
     let (client, connection) = client::handshake(connection).await.unwrap();

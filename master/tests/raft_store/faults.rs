@@ -123,7 +123,8 @@ async fn a_member_that_hears_nothing_deposes_nobody() {
         cluster.door(deaf, door).await;
         let mut leadership = cluster.store(deaf).leadership();
         leadership.wait_for(|seen| seen.leader_id.is_none()).await.unwrap();
-        // It asks for votes repeatedly. The others still hear their leader, and refuse before any term is raised.
+        // It requests votes repeatedly. The others can still reach their leader, and reject the pre-vote before any
+        // term is incremented.
         let deafened = Instant::now();
         let mut number = 1000 * (door as u64 + 1);
         while deafened.elapsed() < Duration::from_secs(5) {
@@ -151,7 +152,7 @@ async fn an_idle_leader_stays_although_the_others_are_far_away() {
     cluster.write(1..2).await;
     assert!(began.elapsed() >= 2 * ONE_WAY, "{:?}", began.elapsed());
     let term = (0..3).map(|node| cluster.store(node).status().term).max().unwrap();
-    // A leader that hears the answers too late would be replaced every second. A busy machine may cause one election.
+    // A leader that receives responses too late would be replaced every second. A busy machine may cause one election.
     let mut leadership = cluster.store(0).leadership();
     let replaced = timeout(Duration::from_secs(10), leadership.wait_for(|seen| seen.term > term + 1)).await;
     assert!(replaced.is_err(), "the leader was replaced again and again");
@@ -171,7 +172,7 @@ async fn a_member_that_was_removed_while_away_disturbs_nobody() {
     cluster.store(other).remove_master(&name).await.unwrap();
     let term = cluster.store(leader).status().term;
     cluster.restart(away).await;
-    // Long enough for the master to ask for votes.
+    // Long enough for the master to request votes.
     let back = Instant::now();
     let mut number = 0;
     while back.elapsed() < Duration::from_secs(5) {
@@ -205,7 +206,7 @@ async fn a_member_with_an_old_copy_of_its_data_stops_itself() {
     // The other masters are not affected.
     cluster.write(20..25).await;
     cluster.kill(forgetful).await;
-    // Do what the error message says.
+    // Follow the instructions in the error message.
     cluster.wipe(forgetful);
     cluster.restart(forgetful).await;
     cluster.until(forgetful, |state| state.node_count() == 25).await;
@@ -227,7 +228,7 @@ async fn a_member_without_data_elects_nobody_who_lacks_acknowledged_writes() {
     cluster.wipe(wiped);
     cluster.restart(wiped).await;
     cluster.restart(away).await;
-    // The master that was away asks the other one for its vote. Together they would be a majority.
+    // The master that was offline requests the wiped master's vote. Together they would form a majority.
     patiently("it is asked", async || cluster.store(wiped).status().has_lost_data.then_some(())).await;
     cluster.restart(leader).await;
     cluster.write(20..25).await;

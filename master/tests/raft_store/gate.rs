@@ -88,7 +88,7 @@ async fn pass(mut caller: TcpStream, inside: SocketAddr, mut door: watch::Receiv
     let _ = door.wait_for(|door| *door != Door::Stuck).await;
 }
 
-/// Copies with a delay that does not limit the rate.
+/// Copies data with added latency, without limiting throughput.
 async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
     let (sender, mut on_the_way) = mpsc::unbounded_channel();
     let leave = async move {

@@ -25,10 +25,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::gate::{Door, Gate};
 
-/// Limit for every wait, also on a busy machine.
+/// Timeout for every wait; long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Long timeouts, so that a busy machine alone causes no election.
+/// Long timeouts, so that a busy machine does not trigger an election.
 fn calm() -> Timing {
     Timing { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..Timing::default() }
 }
@@ -45,7 +45,7 @@ struct Node {
     /// The store's own listen address, behind its gate.
     inside: SocketAddr,
     gate: Gate,
-    /// The reasons for which the store would have ended its process.
+    /// The fatal errors for which the store would have terminated its process.
     fatal: Arc<Mutex<Vec<String>>>,
     running: Option<Running>,
 }
@@ -120,7 +120,7 @@ impl Cluster {
         cluster
     }
 
-    /// Chooses the ports and the folder of one more master.
+    /// Allocates the ports and the data directory for another master.
     async fn place(&mut self) -> TcpListener {
         let inside = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let outside = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -158,7 +158,7 @@ impl Cluster {
         node
     }
 
-    /// Stops a master; the others notice it at once.
+    /// Stops a master. The others notice immediately.
     pub async fn kill(&mut self, node: usize) {
         let running = self.nodes[node].running.take().unwrap();
         self.door(node, Door::Shut).await;
@@ -189,19 +189,19 @@ impl Cluster {
         self.nodes[node].folder = tempfile::tempdir().unwrap();
     }
 
-    /// Copies the data folder of a stopped master.
+    /// Copies the data directory of a stopped master.
     pub fn copy(&self, node: usize) -> TempDir {
         let copy = tempfile::tempdir().unwrap();
         copy_folder(self.nodes[node].folder.path(), copy.path());
         copy
     }
 
-    /// The data folder of a master.
+    /// The data directory of a master.
     pub fn data(&self, node: usize) -> &Path {
         self.nodes[node].folder.path()
     }
 
-    /// Replaces the data folder of a stopped master.
+    /// Replaces the data directory of a stopped master.
     pub fn put_back(&mut self, node: usize, copy: TempDir) {
         self.nodes[node].folder = copy;
     }
@@ -217,7 +217,7 @@ impl Cluster {
         patiently("all members vote", vote).await;
     }
 
-    /// Waits until a master would end its process. Returns the reason and clears it.
+    /// Waits until a master reports a fatal error. Returns the reason and clears it.
     pub async fn fatal(&self, node: usize) -> String {
         patiently("a fatal error", async || self.nodes[node].fatal.lock().unwrap().pop()).await
     }
@@ -226,7 +226,7 @@ impl Cluster {
         &self.nodes[node].running.as_ref().unwrap().store
     }
 
-    /// Sets what passes the master's gate from now on.
+    /// Sets the state of the proxy in front of the master.
     pub async fn door(&mut self, node: usize, door: Door) {
         self.nodes[node].gate.set(door).await;
     }
@@ -250,12 +250,12 @@ impl Cluster {
         (others.next().unwrap(), others.next().unwrap())
     }
 
-    /// The master that leads.
+    /// The current leader.
     pub async fn leader(&self) -> usize {
         self.leader_without(usize::MAX).await
     }
 
-    /// The master that leads and is not `gone`.
+    /// The current leader, ignoring `gone`.
     pub async fn leader_without(&self, gone: usize) -> usize {
         patiently("a leader", async || {
             (0..self.nodes.len()).find(|node| {
@@ -266,7 +266,7 @@ impl Cluster {
         .await
     }
 
-    /// Writes these numbers through the present leader, and retries if a busy machine loses its leader.
+    /// Writes these numbers through the current leader, and retries if a busy machine loses its leader.
     pub async fn write(&self, numbers: std::ops::Range<u64>) {
         let one = async |number| {
             let write = async || {
@@ -336,7 +336,7 @@ fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
-/// Retries until there is an answer.
+/// Retries `ask` until it returns a value.
 pub async fn patiently<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
     let asking = async {
         loop {

@@ -64,14 +64,15 @@ async fn a_master_that_survived_alone_is_recovered() {
     assert_eq!(cluster.leader().await, survivor);
     assert_eq!(cluster.store(survivor).snapshot().node_count(), 51);
     assert!(cluster.store(survivor).status().term > JUMP);
-    // The lost masters may have told a client about changes that the survivor has never seen.
+    // The lost masters may have sent a client changes that the survivor has never seen.
     let position = Revision(recovered.last + 1000);
     let Some(Compacted { oldest }) = cluster.store(survivor).feed(position).err() else {
         panic!("the watch continues");
     };
     assert!(oldest > Revision(JUMP), "{oldest}");
 
-    // The two others come back with their old data and elect a leader, but the recovered master is not theirs any more.
+    // The other two restart with their old data and elect a leader, but the recovered master is no longer in their
+    // cluster.
     cluster.restart(leader).await;
     cluster.restart(other).await;
     let old = cluster.leader_without(survivor).await;

@@ -22,7 +22,7 @@ async fn start() -> Cluster {
     cluster
 }
 
-/// Adds a node to the state in the newest snapshot of a stopped master.
+/// Adds a node to the state in the latest snapshot of a stopped master.
 fn falsify(folder: &Path) {
     let snapshots = SnapshotFolder::open(&folder.join("snapshots")).unwrap();
     let (meta, mut state) = snapshot::read(&snapshots.newest().unwrap().unwrap()).unwrap();
@@ -83,7 +83,7 @@ async fn a_master_with_another_state_gets_that_of_the_others_while_it_serves() {
         assert_eq!(state.node_count(), 200);
         assert_eq!(replacements(&state), [message(&cluster.name(wrong))]);
     }
-    // A watcher of the wrong state has to read the right one.
+    // A watcher of the diverged state must reread the state.
     let end = loop {
         if let Err(end) = feed.next().await {
             break end;
@@ -91,7 +91,7 @@ async fn a_master_with_another_state_gets_that_of_the_others_while_it_serves() {
     };
     assert_eq!(end, FeedEnd::Replaced);
 
-    // The wrong state is on no disk either.
+    // The diverged state is also gone from disk.
     cluster.kill(wrong).await;
     cluster.restart(wrong).await;
     cluster.linearize(wrong).await;

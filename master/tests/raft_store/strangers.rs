@@ -82,7 +82,7 @@ async fn messages_that_mean_nothing_end_their_call_and_no_more() {
         let installed = client.install_snapshot(call(&cluster, follower, parts)).await;
         refused(installed, code, "");
     }
-    // The master still takes part.
+    // The master still participates in consensus.
     cluster.write(0..3).await;
     cluster.until(follower, |state| state.node_count() == 3).await;
     cluster.stop().await;

@@ -43,7 +43,7 @@ impl Autoscaler {
     }
 
     /// The forecasters that must be built, at most one for each service. `node` is the time from requesting a node
-    /// until it takes instances, when a pool can grow.
+    /// until it can run instances, if a pool can grow.
     #[must_use]
     pub fn refits(&mut self, state: &ClusterState, node: Option<Duration>, now: Timestamp) -> Vec<Refit> {
         let mut refits = Vec::new();
@@ -63,7 +63,7 @@ impl Autoscaler {
         }
     }
 
-    /// The most recent minutes of a service, oldest first.
+    /// The latest per-minute data points of a service, oldest first.
     #[must_use]
     pub fn points(&self, service: ServiceId) -> Vec<Point> {
         self.of(service).map(|watched| watched.forecast.points().copied().collect()).unwrap_or_default()

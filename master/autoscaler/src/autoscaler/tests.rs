@@ -29,7 +29,7 @@ fn busy(instance: &Instance) -> Option<InstanceUsage> {
     Some(InstanceUsage { cpu_millis: 500, ..InstanceUsage::idle(instance.id, instance.created_at) })
 }
 
-/// A cluster whose balancers report this load of its one service.
+/// A cluster with one service, whose balancers report the load configured here.
 struct World {
     cluster: Cluster,
     keeper: Autoscaler,
@@ -40,10 +40,10 @@ struct World {
     waiting: u32,
     /// Requests in flight on each node at the time of its report.
     in_flight: u32,
-    /// There were no reports for this long before the next pass.
+    /// Length of the reporting outage that precedes the next pass.
     outage: Duration,
     silent: Option<NodeId>,
-    /// All numbers of replicas so far.
+    /// History of the replica count.
     numbers: Vec<u32>,
 }
 
@@ -112,7 +112,7 @@ impl World {
         Observations { now: self.cluster.now, reports, usage: &busy, external: &NOTHING }
     }
 
-    /// Runs the leader's work between two passes. Returns how many numbers were recorded.
+    /// Runs the leader's work between two passes. Returns how many demand buckets were recorded.
     fn foresee(&mut self) -> usize {
         let (now, over) = (self.cluster.now, self.keeper.foresee(&self.cluster.state, &self.seen(&[])));
         let recorded = over.as_ref().map_or(0, |(_, demands)| demands.len());
@@ -194,7 +194,7 @@ fn a_node_that_is_silent_may_make_it_grow_but_not_shrink() {
     let grown = world.number();
     world.passes(600);
     assert_eq!(world.number(), grown);
-    // The node is given up, so its missing reports no longer matter.
+    // The node is marked as down, so its missing reports no longer matter.
     let silent = world.silent.unwrap();
     world.cluster.judge(silent, Liveness::Down);
     world.cluster.settle();
@@ -265,7 +265,7 @@ fn it_sleeps_when_nothing_was_asked_and_wakes_for_what_waits() {
     world.waiting = 1;
     world.pass();
     assert_eq!(world.number(), 1);
-    // This holds for every kind of target.
+    // This applies to every kind of target.
     let mut by_latency = AutoscalePolicy { targets: Vec::new(), ..policy(0, 9) }.with(Metric::LatencyP95, 50);
     by_latency.activation = 2;
     let mut world = World::new(by_latency, 0);
@@ -313,7 +313,7 @@ fn what_was_asked_in_an_outage_is_not_asked_now() {
         let mut world = World::new(bursts, 4);
         world.rate = 40;
         world.passes(60);
-        // Requests continue while there is no leader. Agents send the next leader everything since then.
+        // Requests continue while there is no leader. Agents report the whole backlog to the next leader.
         world.fail_over();
         world.outage = Duration::from_secs(silence);
         for _ in 0..150 {
@@ -522,7 +522,7 @@ enum Chance {
     Rate(u64),
     Waiting(u32),
     FailOver,
-    /// One node stops reporting, or starts again.
+    /// One node stops or resumes reporting.
     Silence(bool),
     Hand(u32),
     ClockSet,
@@ -546,8 +546,8 @@ fn chance() -> impl proptest::strategy::Strategy<Value = Chance> {
 proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
 
-    /// In every case the number stays within the bounds, no decision applies twice, and missing reports never reduce
-    /// the number.
+    /// The replica count always stays within the bounds, no decision is applied twice, and missing reports never cause
+    /// a scale-down.
     #[test]
     fn it_keeps_to_its_bounds_whatever_happens(
         chances in proptest::collection::vec(chance(), 1..60),

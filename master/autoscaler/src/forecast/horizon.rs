@@ -14,9 +14,9 @@ use super::{
     shadow::{Shadow, Step},
 };
 
-/// Half-life of the results of a shadow.
+/// Half-life of a shadow's results.
 const HALF_LIFE: Duration = Duration::from_secs(2 * DAY);
-/// Time in seconds for which forecasts must have been evaluated before one is trusted.
+/// Minimum evaluation time, in seconds, before a forecast is trusted.
 const PROOF: u64 = 1_800;
 /// Factors by which a strategy raises the forecast.
 const MARGINS: [f64; 3] = [1.0, 1.05, 1.1];
@@ -26,21 +26,21 @@ const MISSED: f64 = 100.0;
 /// missing capacity that it avoids.
 const COST: f64 = 0.15;
 const CHEAP: f64 = 2.0;
-/// A forecast may change the number this much more often than "as now". At first, `LEEWAY` allows one more change in a
-/// thousand steps, because a single change says little. Half of this allowance is gone after `LEEWAY_FADES`. Otherwise
-/// a stable service would be changed half as often again without need.
+/// A forecast may cause this many times as many scaling changes as "as now". Initially `LEEWAY` allows one extra change
+/// per thousand steps, because a single change is not significant. The allowance decays with a half-life of
+/// `LEEWAY_FADES`; otherwise a stable service would be rescaled 50 % more often for no benefit.
 const CHANGES: f64 = 1.15;
 const LEEWAY: f64 = 0.001;
 const LEEWAY_FADES: Duration = Duration::from_secs(DAY / 2);
-/// Initial assumption: "as now" has missed this fraction of the demand. A new service may therefore grow ahead of
-/// demand until its history shows that it need not.
+/// The prior: "as now" is assumed to have missed this fraction of the demand. A new service may therefore scale up
+/// ahead of demand until its history shows that this is unnecessary.
 const DOUBT: f64 = 0.000_2;
-/// A smaller improvement than this does not justify a change of strategy.
+/// Hysteresis: a smaller improvement than this does not justify switching strategies.
 const STAY: f64 = 0.99;
 /// Surprises are rare, and their effect on the results fades before the next one. A strategy that follows them is
 /// therefore used even if it seems slightly worse.
 const FOLLOWS: f64 = 0.95;
-/// Number of strategies whose mean is used.
+/// Number of best strategies that are averaged.
 const BELIEVED: usize = 3;
 /// A demand is a surprise when its deviation from the forecast exceeds this quantile. The last change is then assumed
 /// to continue.
@@ -53,7 +53,7 @@ const ROOM: f64 = 1.1;
 
 type Forecasts = [Option<f64>; MODELS.len()];
 
-/// A forecast whose time has not come yet, and the data that it was made from.
+/// A forecast whose target time has not been reached, and its inputs.
 #[derive(Debug, Clone)]
 struct Due {
     forecasts: Forecasts,
@@ -81,7 +81,7 @@ struct Record {
     error: f64,
 }
 
-/// Estimates a quantile of a stream step by step.
+/// An online estimate of a quantile of a stream.
 #[derive(Debug, Clone, Copy, Default)]
 struct Quantile {
     level: f64,
@@ -96,7 +96,7 @@ impl Quantile {
     }
 }
 
-/// A strategy: how a forecast is made.
+/// How a forecast is computed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Strategy {
     model: usize,
@@ -119,7 +119,7 @@ impl Strategy {
 pub struct Horizon {
     /// The horizon in samples.
     pub ahead: usize,
-    /// Cost of too little capacity relative to too much. It follows from the requested quantile.
+    /// Cost of underprovisioning relative to overprovisioning, derived from the requested quantile.
     odds: f64,
     /// Capacity of instances at their target, relative to the target.
     room: f64,
@@ -129,7 +129,7 @@ pub struct Horizon {
     leeway: f64,
     best: usize,
     proofs: u64,
-    /// Forecasts whose time has not come yet, oldest first.
+    /// Forecasts whose target time has not been reached, oldest first.
     due: VecDeque<Due>,
 }
 
@@ -156,13 +156,13 @@ impl Horizon {
         self.room = if room.is_finite() && room > 1.0 { room } else { ROOM };
     }
 
-    /// A new instance with the same settings for coarser steps.
+    /// Creates an untrained `Horizon` with the same settings and a coarser step.
     pub fn coarse(&self, fine: Duration, step: Duration) -> Self {
         let horizon = fine * u32::try_from(self.ahead).unwrap_or(1);
         Self { odds: self.odds, room: self.room, ..Self::new(horizon, step, 0.5) }
     }
 
-    /// Takes over what another instance has learned at coarser steps. Each of them is `fine` steps of this one.
+    /// Copies what `coarse` has learned. One coarse step spans `fine` steps of this horizon.
     pub fn learn(&mut self, coarse: &Self, fine: usize) {
         let fine = u64::try_from(fine).unwrap_or(1);
         self.regression = coarse.regression.clone();

@@ -17,14 +17,14 @@ pub enum Model {
     AsNow,
     /// The demand at the same time yesterday.
     Yesterday,
-    /// The change that followed similar changes before, see `regression`.
+    /// Predicts from the changes that followed similar changes in the past; see `regression`.
     Regression,
-    /// The trend of the last samples continues for this part of the horizon.
+    /// Extrapolates the recent trend over this fraction of the horizon.
     Trend {
         samples: usize,
         part: f64,
     },
-    /// The mean of the last seasons, corrected by this part of their current error.
+    /// The mean of the previous seasons, corrected by this fraction of their current error.
     Season {
         seconds: u64,
         seasons: usize,

@@ -11,10 +11,11 @@ const TERMS: usize = 2 + 2 * SEASONS.len();
 const FORGETS: f64 = 0.000_5;
 /// Limit for terms and changes, relative to the scale of the demand.
 const MOST: f64 = 4.0;
-/// While the demand does not change, nothing is forgotten. Otherwise the next change would have an arbitrary effect.
+/// Forgetting is suspended above this total variance. Otherwise constant demand would inflate the covariance, and the
+/// next change would have an arbitrarily large effect.
 const LEAST_SURE: f64 = 1e4;
 
-/// The values that a change of the demand can depend on.
+/// The features from which a change in demand is predicted.
 pub type Terms = [f64; TERMS];
 
 #[derive(Debug, Clone)]
@@ -55,7 +56,7 @@ impl Regression {
         dot(&self.weights, terms).clamp(-MOST, MOST)
     }
 
-    /// Learns that this change followed these terms.
+    /// Updates the model with the change that followed these terms.
     pub fn learn(&mut self, terms: &Terms, change: f64) {
         let error = change.clamp(-MOST, MOST) - dot(&self.weights, terms);
         let unsure: f64 = (0..TERMS).map(|term| self.covariance[term][term]).sum();

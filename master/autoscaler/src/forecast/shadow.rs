@@ -10,7 +10,7 @@ use super::super::quantity;
 const TOLERANCE: f64 = 0.1;
 const WINDOW: usize = 5;
 
-/// In instances at the target. The means are exponentially weighted.
+/// A simulated autoscaler. Values are in instances at the target, and the means are exponentially weighted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Shadow {
     have: f64,
@@ -21,7 +21,7 @@ pub struct Shadow {
     pub changes: f64,
 }
 
-/// The data of one step.
+/// The input of one simulation step.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
     pub number: usize,

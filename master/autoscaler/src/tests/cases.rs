@@ -72,7 +72,7 @@ const USAGE: [Usage; 12] = [
     ),
 ];
 
-/// The number that the metrics ask for, without windows and rates.
+/// The replica count that the metrics propose, before windows and rate limits.
 fn wish(policy: &AutoscalePolicy, current: u32, signals: &Signals) -> Option<u32> {
     let memory = Memory::default();
     decide(&Question::new(policy, current, signals, &memory, NOW)).wish

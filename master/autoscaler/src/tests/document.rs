@@ -6,7 +6,7 @@ use super::*;
 
 const DOCUMENT: &str = include_str!("../../../../docs/autoscaling.md");
 
-/// The rows of the table below a mark, without the header.
+/// The rows of the table below a marker comment, without the header.
 fn table(name: &str) -> Vec<Vec<&'static str>> {
     let (_, below) = DOCUMENT.split_once(&format!("<!-- example: {name} -->\n")).unwrap();
     let lines = below.lines().take_while(|line| line.starts_with('|')).skip(2);

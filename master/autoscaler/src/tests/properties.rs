@@ -1,10 +1,10 @@
-//! Property tests: rules that hold for any signals.
+//! Property tests: invariants that are true for any signals.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Instances with or without a reading of CPU.
+/// Instances with or without a CPU reading.
 fn samples() -> impl Strategy<Value = Vec<InstanceSample>> {
     let one = ("[RRRUPE]", prop::option::of(0..3_000u64));
     prop::collection::vec(one, 0..9).prop_map(|all| {
@@ -89,7 +89,7 @@ proptest! {
     fn a_metric_that_is_not_there_shrinks_nothing(
         policy in policy(), wish in 0..60u32, memory in memory(), current in 1..40u32,
     ) {
-        // No instance has a measurement of its CPU.
+        // No instance has a CPU reading.
         let signals = asks_for(current, wish);
         let decision = decide(&Question::new(&policy, current, &signals, &memory, NOW));
         prop_assert!(decision.replicas >= current.min(policy.max), "{decision}");

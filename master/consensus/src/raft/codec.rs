@@ -29,10 +29,10 @@ const MAGIC: [u8; 2] = *b"SK";
 const VERSION: u8 = 1;
 /// magic 2, version 1, kind 1, CRC32C 4.
 const HEADER: usize = 8;
-/// Upper bound of what an entry takes beside its command.
+/// Upper bound on the size of an entry, excluding its command.
 const ENTRY_FIELDS: usize = 64;
 
-/// What a framed message or file is.
+/// The type of a framed message or file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -70,12 +70,12 @@ pub enum DecodeError {
     Invalid(&'static str),
 }
 
-/// Encodes `value` behind the header.
+/// Encodes `value`, preceded by the header.
 pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     encode_into(Vec::new(), kind, value)
 }
 
-/// Like [`encode`], into memory that need not grow and be copied on the way.
+/// Like [`encode`], but preallocates the buffer to avoid reallocation.
 pub fn encode_append(append: &Append) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let commands = append.entries.iter().map(|entry| match &entry.payload {
         StoredPayload::Command(proposal) => proposal.bytes().len(),
@@ -97,7 +97,7 @@ fn encode_into<T: Serialize>(
     Ok(bytes)
 }
 
-/// Checks the header and decodes the value behind it.
+/// Validates the header and decodes the value that follows it.
 pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, DecodeError> {
     let Some((header, body)) = bytes.split_at_checked(HEADER) else {
         return Err(DecodeError::Short { length: bytes.len() });
@@ -164,7 +164,7 @@ impl From<Ballot> for Vote {
     }
 }
 
-/// The members: two sets of voters while a change is in progress.
+/// The membership. It has two sets of voters during a change (joint consensus).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     pub voters: Vec<BTreeSet<u64>>,
@@ -220,7 +220,7 @@ impl From<&Entry> for StoredEntry {
 }
 
 impl StoredEntry {
-    /// The entry as openraft knows it.
+    /// Converts to openraft's entry type.
     pub fn restore(self) -> Result<Entry, DecodeError> {
         let payload: Payload = match self.payload {
             StoredPayload::Blank => EntryPayload::Blank,
@@ -301,7 +301,7 @@ impl From<&AppendEntriesRequest<TypeConfig>> for Append {
 
 impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
     type Error = DecodeError;
-    /// Checks what openraft assumes, so that an invalid message of a peer cannot trigger its assertions.
+    /// Validates openraft's preconditions, so that an invalid message from a peer cannot trigger its assertions.
     fn try_from(append: Append) -> Result<Self, DecodeError> {
         if !append.vote.committed {
             return Err(DecodeError::Invalid("entries from a candidate: the vote is not committed"));
@@ -486,13 +486,14 @@ impl From<Transferred> for TransferLeaderResponse<TypeConfig> {
     }
 }
 
-/// The first message of a snapshot's transfer. The bytes of the file follow.
+/// The first message of a snapshot transfer. The file's contents follow.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotBegin {
     pub vote: Ballot,
     pub coverage: Coverage,
     pub length: u64,
-    /// The receiver has the log, but another state than the majority. It takes the one in the snapshot.
+    /// The receiver has the log, but its state has diverged from the majority's. It replaces its state with the
+    /// snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces_state: bool,
 }

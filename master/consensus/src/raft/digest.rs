@@ -14,7 +14,7 @@ use std::{
 use skein_common::Revision;
 use skein_master_state::ClusterState;
 
-/// The encoder writes a few bytes at a time, and a checksum is fast only for longer pieces.
+/// The encoder writes a few bytes at a time, but checksumming is fast only on larger chunks.
 const BUFFER: usize = 1 << 16;
 
 /// The state right after the last command at which the masters compare their states. Keeping it costs nothing, because
@@ -27,7 +27,7 @@ impl ComparedState {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(state.clone());
     }
 
-    /// Returns the state if it is the one at this revision, and forgets it.
+    /// Removes and returns the state if it is at this revision.
     #[must_use]
     pub fn take(&self, revision: Revision) -> Option<ClusterState> {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -35,7 +35,7 @@ impl ComparedState {
     }
 }
 
-/// The digest of a state: CRC32C of its stored form. This encodes the whole state, so it belongs on a blocking thread.
+/// Computes the CRC32C of a state's stored form. This encodes the whole state, so call it on a blocking thread.
 pub fn digest(state: &ClusterState) -> io::Result<u32> {
     let mut sum = Sum { crc: 0, buffer: Vec::with_capacity(BUFFER) };
     state.without_written().write_to(&mut sum)?;

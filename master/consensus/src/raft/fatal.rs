@@ -13,7 +13,7 @@ pub const EXIT_STORAGE_FAILED: i32 = 74;
 pub struct FatalHandler(Arc<dyn Fn(&str) + Send + Sync>);
 
 impl FatalHandler {
-    /// Replaces ending the process by another action, for tests.
+    /// Runs `handler` instead of exiting the process, for tests.
     pub fn new(handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self(Arc::new(handler))
     }

@@ -15,13 +15,13 @@ use skein_common::Revision;
 use skein_master_state::Change;
 use tokio::sync::watch;
 
-/// Maximum number of batches. With a thousand commands per second a reader can be away for half a minute.
+/// Maximum number of batches. At a thousand commands per second, a reader can lag by half a minute.
 const MAX_BATCHES: usize = 32_768;
 /// Approximate memory limit of the batches.
 const MAX_BYTES: usize = 16 << 20;
 /// Approximate size of one change, in addition to its command.
 const CHANGE_WEIGHT: usize = 256;
-/// Maximum number of batches that a reader takes at once.
+/// Maximum number of batches per read.
 const READ_BATCHES: usize = 256;
 
 /// What one command changed.
@@ -31,7 +31,7 @@ pub struct ChangeBatch {
     pub changes: Vec<Change>,
 }
 
-/// The history after the requested revision is gone. Read the state first, and follow the changes from there.
+/// The history after the requested revision has been compacted. Read the state, then watch from its revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("changes up to revision {oldest} are no longer kept")]
 pub struct Compacted {
@@ -47,7 +47,7 @@ pub enum FeedEnd {
         /// The last revision that the reader has received. Resume there; `Compacted` is returned if it is gone.
         resume: Revision,
     },
-    /// The state was replaced, so the changes that the reader knows may be wrong. It has to read the state again.
+    /// The state was replaced, so the changes that the reader has received may be wrong. It must read the state again.
     #[error("the state of this master was replaced")]
     Replaced,
     #[error("this master is stopping")]
@@ -56,7 +56,7 @@ pub enum FeedEnd {
 
 #[derive(Debug)]
 struct KeptBatch {
-    /// That of the batch. A search then need not read the batches themselves.
+    /// A copy of the batch's revision, so that a search does not have to dereference the batches.
     revision: Revision,
     weight: usize,
     batch: Arc<ChangeBatch>,
@@ -68,7 +68,7 @@ struct Ring {
     bytes: usize,
     /// All changes after this revision are in `batches`.
     floor: Revision,
-    /// How often the state was replaced.
+    /// How many times the state has been replaced.
     replaced: u64,
     limits: (usize, usize),
 }
@@ -149,7 +149,7 @@ pub struct Feed {
     ring: FeedSource,
     applied: watch::Receiver<Revision>,
     seen: Revision,
-    /// How often the state had been replaced when the feed began.
+    /// How many times the state had been replaced when the feed was opened.
     replaced: u64,
 }
 

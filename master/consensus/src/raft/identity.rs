@@ -1,4 +1,4 @@
-//! This member's identity: its name, its number, and the formation that it belongs to.
+//! This member's identity: its name, its Raft ID, and the formation that it belongs to.
 //!
 //! Invariant: the identity is written once and never changes, with two exceptions. A member that is waiting to be added
 //! learns its formation on first contact, or from the initial masters that it is started with. A recovered master gets
@@ -112,7 +112,7 @@ impl Identity {
         Ok(Self::new(folder, stored))
     }
 
-    /// Reads the identity in `folder`, whatever its name. `None`: there is none.
+    /// Reads the identity in `folder` without checking its name; `None` if there is none.
     pub fn existing(folder: &Path) -> Result<Option<Self>, IdentityError> {
         Ok(read(&folder.join(FILE))?.map(|stored| Self::new(folder, stored)))
     }
@@ -157,7 +157,7 @@ impl Identity {
     /// Whether a peer of `formation` belongs to this cluster. If no formation is known yet, this one is adopted.
     pub fn admit(&self, formation: Formation) -> io::Result<bool> {
         if self.formation().is_none() {
-            // A leader makes several calls at once, and they would all write the same file.
+            // A leader makes concurrent calls, which would otherwise all write the same file.
             let _turn = self.0.saving.lock().unwrap_or_else(PoisonError::into_inner);
             if self.formation().is_none() {
                 let stored =

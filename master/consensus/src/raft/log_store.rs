@@ -189,7 +189,7 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// The term of the saved vote and one past the last index, read together.
+    /// The term of the saved vote and one past the last index, read atomically.
     #[must_use]
     pub fn standing(&self) -> (u64, u64) {
         let index = locked(&self.index);

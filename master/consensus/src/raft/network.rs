@@ -48,11 +48,11 @@ mod commit_notices;
 pub mod peers;
 mod round_trip;
 
-/// A peer that answers no request for this long is given up, even if its connection still works.
+/// Timeout for a peer that does not respond to a request, even if its connection is still open.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Allows one request of some megabytes over a slow link. Dead peers are detected by their connection.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// The transfer of a snapshot ends if the peer accepts no data for this long.
+/// A snapshot transfer is aborted if the peer accepts no data for this long.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout from the last chunk to the confirmation that the snapshot is installed.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -60,7 +60,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// Makes openraft's clients.
+/// The factory for openraft's network clients.
 #[derive(Debug, Clone)]
 pub struct Network {
     peers: Peers,
@@ -185,7 +185,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
                 )
             });
             let mut client = peer.client(self.lane);
-            // The peer answers this call at once, so the timeout covers only the connection.
+            // The peer responds to this call immediately, so the timeout covers only the connection.
             let mut request = Request::new(requests);
             request.metadata_mut().insert(CLOCK_KEY, clock::now().unix_ms().into());
             let answers =
@@ -217,7 +217,7 @@ impl AnswerStream {
         let message = loop {
             match tokio::time::timeout(APPEND_TIMEOUT, self.answers.message()).await {
                 Ok(message) => break message,
-                // The newest request may be much younger than this wait, so wait once more.
+                // The latest request may have been sent late in this wait, so wait once more.
                 Err(_) if overdue => {
                     break Err(Status::deadline_exceeded("the peer does not respond to requests"));
                 }
@@ -277,7 +277,7 @@ impl NetTransferLeader<TypeConfig> for Connection {
 
 impl NetBackoff<TypeConfig> for Connection {
     fn backoff(&self) -> Option<Backoff> {
-        // `Config::backoff` is used, which applies to every sleep of openraft.
+        // Use `Config::backoff`, which applies to all of openraft's sleeps.
         None
     }
 }
@@ -299,7 +299,8 @@ impl NetSnapshot<TypeConfig> for Connection {
     }
 }
 
-/// Sends a snapshot, and returns when the peer uses it. `replaces_state`: the peer has the log, but a wrong state.
+/// Sends a snapshot, and returns when the peer has installed it. Set `replaces_state` if the peer has the log but its
+/// state has diverged.
 pub async fn send_snapshot(
     peer: &Peer,
     vote: Vote,
@@ -343,7 +344,7 @@ async fn send_file(
         let request = v1::InstallSnapshotRequest { part: Some(part) };
         match tokio::time::timeout(CHUNK_TIMEOUT, chunks.send(request)).await {
             Ok(Ok(())) => {}
-            // The call has ended, and its result contains the reason.
+            // The call has finished, and its result contains the reason.
             Ok(Err(_)) => return std::future::pending().await,
             Err(_) => return Err(Status::deadline_exceeded("the peer stopped accepting the snapshot")),
         }

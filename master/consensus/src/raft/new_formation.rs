@@ -34,7 +34,7 @@ use super::{
 
 const DAY_MICROS: u128 = 86_400_000_000;
 
-/// Why the new data is not in its place. The old data is then unchanged.
+/// Why the new data could not be swapped in. The old data is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
     #[error(transparent)]
@@ -94,7 +94,7 @@ impl LoneMaster<'_> {
         };
         let written = written.await;
         if written.is_err() {
-            // It is only a copy, and takes space.
+            // The new directory is only a copy, so reclaim its space.
             let _ = fs::remove_dir_all(&new);
         }
         written
@@ -120,7 +120,7 @@ impl LoneMaster<'_> {
         log.save_vote(&Ballot { term: super::term_of(&first), member: id, committed: false }.into()).await?;
         drop(log);
         let _ = closed.await;
-        // Members of the old formation are refused, also if they are a majority of the old members.
+        // Members of the old formation are rejected, even if they form a majority of it.
         let old = self.identity.formation().map(Formation::text);
         let formation = Formation(fnv1a(format!("{old:?} {} {now:?}", me.name).as_bytes()).max(1));
         Ok(self.identity.write_to(new, formation)?)
@@ -155,10 +155,11 @@ pub fn returned() -> FatalHandler {
     FatalHandler::new(|_| {})
 }
 
-/// Where terms and indexes continue: at the time since 1970 in days, with 32 binary digits after the point.
+/// The value from which terms and indexes continue: days since the Unix epoch, as a fixed-point number with 32
+/// fractional bits.
 ///
-/// It grows by 50,000 each second, faster than any log. A backup can therefore be restored again and again, and each time
-/// the new master is above the one before, of which the backup knows nothing.
+/// It grows by 50,000 per second, faster than any log. A backup can therefore be restored repeatedly, and each new
+/// master starts above the previous one, even though the backup has no record of it.
 fn beyond(known: u64, now: SystemTime) -> u64 {
     let micros = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let time = u64::try_from((micros << 32) / DAY_MICROS).unwrap_or(0);
@@ -172,7 +173,7 @@ fn beside(folder: &Path, what: &str) -> PathBuf {
     path.into()
 }
 
-/// Gives a folder and everything in it to the owner of another one: often root recovers the data of another user.
+/// Recursively changes a directory's owner to match `owner`, because root often recovers another user's data.
 fn give_to(path: &Path, owner: &Metadata) -> io::Result<()> {
     lchown(path, Some(owner.uid()), Some(owner.gid()))?;
     if fs::symlink_metadata(path)?.is_dir() {
@@ -199,7 +200,7 @@ fn exchange(folder: &Path, new: &Path, kept: &Path) -> Result<Option<PathBuf>, R
         return Err(error);
     }
     folder.parent().map_or(Ok(()), sync_folder)?;
-    // An empty folder is not worth keeping. One with content stays.
+    // Remove the old directory only if it is empty.
     Ok(Some(kept.to_owned()).filter(|kept| is_old && fs::remove_dir(kept).is_err()))
 }
 
@@ -217,7 +218,7 @@ mod tests {
         let second = beyond(7, day(20_000, 12) + Duration::from_secs(1));
         assert!(second > first + 49_000);
         assert_eq!(beyond(first, day(10, 0)), 20_001 << 32, "the clock is wrong");
-        // Metrics hold numbers exactly up to here.
+        // Metrics represent integers exactly up to this value.
         assert!(beyond(7, day(365 * 200, 0)) < 1 << 53);
     }
 }

@@ -51,7 +51,7 @@ pub enum RecoverError {
 impl From<OpenLogError> for RecoverError {
     fn from(error: OpenLogError) -> Self {
         match error {
-            // The lock is in the folder of the log, which is in the data folder.
+            // The lock is in the log directory, inside the data directory.
             OpenLogError::InUse { folder } => {
                 Self::Running { folder: folder.parent().unwrap_or(&folder).to_owned() }
             }
@@ -64,7 +64,7 @@ impl From<OpenLogError> for RecoverError {
 #[derive(Debug)]
 pub struct Recovered {
     pub me: MemberNode,
-    /// The members that are members no more.
+    /// The masters that are no longer members.
     pub others: Vec<MemberNode>,
     /// Index and term of the last entry that was applied.
     pub last: u64,
@@ -84,7 +84,7 @@ impl fmt::Display for Recovered {
     }
 }
 
-/// Everything that a master's data says.
+/// The result of replaying a master's snapshot and log.
 struct Replayed {
     last: LogId,
     term: u64,
@@ -101,7 +101,7 @@ pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>
             folder => folder?,
         };
         let identity = Identity::existing(&folder)?.ok_or_else(no_data)?;
-        // The open log keeps the folder locked until the end.
+        // The open log keeps the directory locked until recovery finishes.
         let (mut log, _closed) = LogStore::open(&folder.join("log"), LogOptions::default(), returned())?;
         let Replayed { last, term, members, state } = replay(&mut log, &folder).await?.ok_or_else(no_data)?;
         let (me, others): (Vec<_>, Vec<_>) = members.nodes().partition(|(id, _)| **id == identity.id());
@@ -110,7 +110,8 @@ pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>
         };
 
         let (me, others) = (me.clone(), others.into_iter().map(|(_, node)| node.clone()).collect());
-        // The state is that of the former cluster, so nothing has to be adopted. This command changes only the revision.
+        // This is the previous cluster's own state, so nothing has to be adopted. This command changes only the
+        // revision.
         let first = CommandKind::Observe { reports: Vec::new() };
         let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
         let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
@@ -145,7 +146,7 @@ fn copy_entry(entry: &fs::DirEntry, copy: &Path) -> io::Result<()> {
     } else if kind.is_file() {
         let copied = fs::copy(&path, copy).and_then(|_| fs::File::open(copy)?.sync_all());
         if let Err(error) = copied {
-            // Half a file would look like a whole one.
+            // A partial file would be mistaken for a complete one.
             let _ = fs::remove_file(copy);
             return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display())));
         }
@@ -153,7 +154,7 @@ fn copy_entry(entry: &fs::DirEntry, copy: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Applies the whole log to the newest snapshot. `None`: there is neither.
+/// Replays the whole log on top of the latest snapshot; `None` if there is neither.
 async fn replay(log: &mut LogStore, folder: &Path) -> Result<Option<Replayed>, RecoverError> {
     let snapshots = SnapshotFolder::open(&folder.join("snapshots"))?;
     let (mut machine, published) = StateMachine::open(snapshots, returned())?;

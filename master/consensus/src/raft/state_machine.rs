@@ -70,7 +70,7 @@ pub struct StateMachine {
     compared: ComparedState,
 }
 
-/// Answers and changes of applied entries that are not published yet.
+/// Responses and changes for applied entries that have not been published yet.
 #[derive(Default)]
 struct Pending {
     answers: Vec<(ApplyResponder<TypeConfig>, Response)>,
@@ -126,7 +126,7 @@ impl StateMachine {
             }
             EntryPayload::Normal(proposal) => {
                 let command = proposal.decode().map_err(|error| {
-                    // If this entry were skipped, the state of this master would differ from that of the others.
+                    // Skipping this entry would make this master's state diverge from the others.
                     let reason = format!(
                         "log entry {index} is not a command that this build supports ({error}); run the \
                          version the other masters run"
@@ -149,7 +149,7 @@ impl StateMachine {
         }
     }
 
-    /// Stops this master if the cluster has risen to a level that it does not support. It would lose data.
+    /// Stops this master if the cluster's feature level is raised beyond what it supports, because it would lose data.
     fn check_level(&self, command: &Command) -> io::Result<()> {
         let (CommandKind::RaiseLevel { level } | CommandKind::FormCluster { level, .. }) = &command.kind
         else {
@@ -170,8 +170,7 @@ impl StateMachine {
         self.published.store(Arc::new(self.state.clone()));
         self.feed.push(std::mem::take(&mut pending.changes));
         self.applied.send_replace(Revision(self.last_applied.map_or(0, |last| last.index)));
-        // A batch waits for its first answer first. Sending that one last means that all others are ready when it
-        // wakes.
+        // A batch awaits its responses in order. Send the first one last, so that all are ready when the batch wakes.
         for (responder, response) in pending.answers.drain(..).rev() {
             responder.send(response);
         }
@@ -209,7 +208,7 @@ impl StateMachine {
     }
 }
 
-/// The memory that a command takes in addition to its entry, which lacks the default values of a spec.
+/// The memory that a command uses beyond its entry, which omits a spec's default values.
 const fn omitted_bytes(kind: &CommandKind) -> usize {
     match kind {
         CommandKind::CreateService { .. } | CommandKind::UpdateService { .. } => size_of::<ServiceSpec>(),

@@ -17,7 +17,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-/// Shared by all parts of the master that need it. Once admitted, a master stays admitted.
+/// Whether this master may participate in consensus. All clones share it. Once admitted, a master stays admitted.
 #[derive(Debug, Clone)]
 pub struct Admission(Arc<Flags>);
 
@@ -59,8 +59,8 @@ impl Admission {
         self.admits(may_be_empty == Some(true))
     }
 
-    /// Whether a leader's entries may be accepted and acknowledged. A leader of an earlier version never removes the
-    /// vote of this master, so it would be useless to wait for that.
+    /// Whether a leader's entries may be accepted and acknowledged. A leader of an earlier version never demotes this
+    /// master, so there is no point in waiting for that.
     #[must_use]
     pub fn admits_leader(&self, may_be_empty: Option<bool>) -> bool {
         self.admits(may_be_empty != Some(false))
@@ -78,7 +78,7 @@ impl Admission {
         self.is_open()
     }
 
-    /// Whether a cluster counts on the vote of this master although its data is lost.
+    /// Whether this master has lost its data while a cluster still counts it as a voter.
     #[must_use]
     pub fn has_lost_data(&self) -> bool {
         !self.is_open() && self.0.claimed.load(Ordering::Acquire)

@@ -26,11 +26,11 @@ use crate::raft::{Proposal, Raft, TypeConfig};
 const BATCH_COMMANDS: usize = 1024;
 /// Maximum size of a batch: about one message to a follower.
 const BATCH_BYTES: usize = 2 << 20;
-/// How long after a batch the next one waits for callers that have just been answered.
+/// How long the next batch waits for the previous batch's callers to submit again.
 const RETURN_WITHIN: Duration = Duration::from_millis(2);
 /// Fewer concurrent callers are not worth waiting for.
 const FEWEST_AWAITED: usize = 4;
-/// From this size on, the fixed cost of a batch hardly matters.
+/// Beyond this size, the fixed cost of a batch is negligible.
 const MOST_AWAITED: usize = 32;
 
 pub(super) type Written =
@@ -92,17 +92,18 @@ impl Batcher {
             }
             tokio::select! {
                 () = write(&self.raft, proposals, callers) => {}
-                // The callers behind this batch need not wait for its outcome: they are told the present leader.
+                // Callers queued behind this batch do not need to wait for its outcome; they are redirected to the
+                // current leader.
                 () = lost(self.leadership.clone(), self.id, self.lease) => {}
             }
         }
     }
 }
 
-/// Collects the next commands, directly after a batch with `answered` callers. `None` when no more can arrive.
+/// Collects the next batch, right after one with `answered` callers. Returns `None` when the queue is closed.
 ///
-/// Busy callers send their next command at once. If they were not awaited, they would split into two groups that take
-/// turns, and each command would wait for two commits.
+/// Busy callers send their next command immediately. Without a short wait for them, they would split into two
+/// alternating groups, and each command would wait for two commits.
 async fn next_batch(
     waiting: &mut mpsc::UnboundedReceiver<Waiting>,
     answered: usize,
@@ -134,14 +135,14 @@ async fn write(raft: &Raft, proposals: Vec<Proposal>, callers: Vec<oneshot::Send
         Ok(answers) => answers,
         Err(fatal) => return refuse(callers, &fatal),
     };
-    // Answer all callers together, so that each of their connections is written to only once.
+    // Respond to all callers together, so that each connection is written to only once.
     let answers: Vec<_> = answers.collect().await;
     for (caller, answer) in callers.into_iter().zip(answers) {
         let written = match answer {
             Ok(written) => written.map_err(RaftError::APIError),
             Err(fatal) => Err(RaftError::Fatal(fatal)),
         };
-        // A caller that has gone needs no answer.
+        // The caller may have canceled.
         let _ = caller.send(written);
     }
 }
@@ -159,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    /// When the next batch is proposed and its size, if commands arrive at these milliseconds.
+    /// Returns when the next batch is proposed, and its size, given arrival times in milliseconds.
     async fn proposed(answered: usize, arrivals: &[u64]) -> (u128, usize) {
         let (sender, mut waiting) = mpsc::unbounded_channel();
         let start = Instant::now();

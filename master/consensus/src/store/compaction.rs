@@ -22,12 +22,12 @@ pub(super) struct Compaction {
     pub timing: Timing,
 }
 
-/// The sizes that decide about a snapshot.
+/// The sizes that determine whether a snapshot is due.
 #[derive(Debug, Clone, Copy, Default)]
 struct Held {
-    /// Size of the entries that the newest snapshot does not cover.
+    /// Size of the entries that the latest snapshot does not cover.
     since_snapshot: u64,
-    /// Size of the newest snapshot.
+    /// Size of the latest snapshot.
     snapshot_bytes: u64,
 }
 
@@ -55,7 +55,7 @@ impl Compaction {
         }
     }
 
-    /// Returns `None` when consensus has ended.
+    /// Returns `None` when consensus has stopped.
     async fn look(&self) -> Option<()> {
         let (snapshot, purged) = {
             let metrics = self.raft.metrics();

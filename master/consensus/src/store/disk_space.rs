@@ -23,13 +23,13 @@ use tokio_util::sync::CancellationToken;
 use super::Store;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Name of the file.
+/// Name of the reserve file.
 const FILE: &str = "reserve";
 /// Two segments of the log and a small snapshot.
 const RESERVE: u64 = 64 << 20;
-/// New work ends when less than this is free beside the reserve ...
+/// New work is rejected when less than this is free, not counting the reserve.
 const LOWEST: u64 = 32 << 20;
-/// ... and is accepted again from here on.
+/// New work is accepted again when this much is free, not counting the reserve.
 const ENOUGH: u64 = 64 << 20;
 /// Above this no reserve is needed.
 const PLENTY: u64 = 1 << 30;
@@ -39,14 +39,14 @@ const PLENTY: u64 = 1 << 30;
 enum Space {
     #[default]
     Plenty,
-    /// The reserve is there.
+    /// The reserve file is allocated.
     Scarce,
-    /// The reserve is in use.
+    /// The reserve has been released for use.
     Full,
 }
 
 impl Space {
-    /// `free`: without the reserve, or with it if it is in use.
+    /// `free` excludes the reserve while it is allocated, and includes it once it has been released.
     const fn next(self, free: u64) -> Self {
         let room = if matches!(self, Self::Scarce) { free.saturating_add(RESERVE) } else { free };
         let least = if matches!(self, Self::Full) { ENOUGH } else { LOWEST };
@@ -141,7 +141,7 @@ fn allocate(file: &Path) -> io::Result<()> {
     let allocated =
         File::create(file).and_then(|out| Ok(fallocate(&out, FallocateFlags::empty(), 0, RESERVE)?));
     if allocated.is_err() {
-        // Part of it may exist.
+        // The file may be partially allocated.
         remove(file)?;
     }
     allocated
@@ -170,7 +170,7 @@ mod tests {
             (Space::Scarce, 961, Space::Plenty),
             (Space::Scarce, 32, Space::Scarce),
             (Space::Scarce, 31, Space::Full),
-            // Its deletion alone does not bring new work back.
+            // Releasing the reserve is not enough to accept new work again.
             (Space::Full, 95, Space::Full),
             (Space::Full, 127, Space::Full),
             (Space::Full, 128, Space::Scarce),

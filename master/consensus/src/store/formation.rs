@@ -19,7 +19,7 @@ use crate::raft::{
     voting_without_data::Admission,
 };
 
-/// Time between two rounds of questions, at first and later.
+/// The polling interval: initially, and after `QUIET_ROUNDS`.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 const ASK_LATER: Duration = Duration::from_secs(1);
 /// Rounds before a master logs which others it waits for. Masters that are started together need a moment.
@@ -33,12 +33,12 @@ pub struct Formation {
     pub masters: Vec<MemberNode>,
 }
 
-/// The combined answers of the other initial masters.
+/// The combined responses of the other initial masters.
 #[derive(Debug, PartialEq, Eq)]
 enum Outlook {
-    /// These masters do not answer.
+    /// These masters are unreachable.
     Waiting(Vec<String>),
-    /// The cluster exists: this master has data.
+    /// The cluster already exists: the named master has data.
     Exists(String),
     /// No master has data, but some do not know yet that this is true for all others.
     New,
@@ -81,8 +81,8 @@ fn explain(outlook: &Outlook) {
 }
 
 impl Formation {
-    /// The master with the lowest number proposes first and the others wait for it, so that the first votes are not
-    /// split. If it does not act, the others continue after a while.
+    /// The master with the lowest ID proposes first while the others wait, which avoids a split vote. If it does not,
+    /// the others proceed after a delay.
     pub async fn run(self, stop: CancellationToken) {
         let members: BTreeMap<u64, MemberNode> =
             self.masters.iter().map(|master| (member_id(&master.name), master.clone())).collect();
@@ -113,7 +113,7 @@ impl Formation {
     async fn everybody_is_new(&self, members: &BTreeMap<u64, MemberNode>) {
         let others: Vec<_> = members.iter().filter(|(id, _)| *id != self.raft.node_id()).collect();
         if others.is_empty() {
-            // There may be a cluster nevertheless, which started with this master alone. Its members contact this
+            // A cluster that was bootstrapped with this master alone may still exist. Its members will contact this
             // master within this time.
             tokio::time::sleep(Duration::from_millis(self.timing.election_max_ms)).await;
         }
@@ -145,7 +145,7 @@ impl Formation {
     }
 
     async fn formed(&self) {
-        // At the first start the membership is unknown; at later starts it is known at once.
+        // The membership is unknown on first start, and known immediately on later starts.
         let members = |metrics: &openraft::RaftMetrics<_>| metrics.membership_config.nodes().next().is_some();
         if self.raft.wait(None).metrics(members, "formed").await.is_err() {
             std::future::pending::<()>().await;
@@ -161,7 +161,7 @@ mod tests {
     fn a_cluster_is_formed_only_when_all_answer_and_none_has_data() {
         let new = |ready| Some(LogStatus::New { ready });
         let cases = [
-            // Two disks were replaced, and the third master, which has the data, is not there yet.
+            // Two disks were replaced, and the third master, which has the data, is not up yet.
             ([new(true), None], Outlook::Waiting(vec!["m3".to_owned()])),
             ([new(true), Some(LogStatus::HasData)], Outlook::Exists("m3".to_owned())),
             ([None, Some(LogStatus::HasData)], Outlook::Exists("m3".to_owned())),

@@ -25,7 +25,7 @@ use crate::raft::{MemberNode, Raft, Timing, TypeConfig, fatal::FatalHandler};
 pub struct Leadership {
     pub leader_id: Option<u64>,
     pub leader: Option<MemberNode>,
-    /// The term, which only grows. It has at most one leader.
+    /// The term increases monotonically, and has at most one leader.
     pub term: u64,
     /// This master is the leader, and a quorum has confirmed it.
     pub is_self: bool,
@@ -35,7 +35,7 @@ pub struct Leadership {
 pub async fn leaderless(mut leadership: watch::Receiver<Leadership>, time: Duration) {
     loop {
         if leadership.wait_for(|seen| seen.leader_id.is_none()).await.is_err() {
-            // This master is stopping, which its tasks learn by other means.
+            // This master is shutting down, and its tasks are notified of that separately.
             return std::future::pending().await;
         }
         let found = async { leadership.wait_for(|seen| seen.leader_id.is_some()).await.is_ok() };
@@ -94,7 +94,7 @@ impl Observer {
     pub async fn run(self, stop: CancellationToken) {
         let mut server = self.raft.server_metrics();
         let mut all = self.raft.metrics();
-        // A newly elected leader waits for the first answers of a quorum, which only `all` reports.
+        // A newly elected leader waits for the first responses from a quorum, which only `all` reports.
         let mut unconfirmed = false;
         let mut tick = tokio::time::interval(Duration::from_millis(self.timing.heartbeat_ms));
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

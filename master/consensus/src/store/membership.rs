@@ -1,7 +1,7 @@
 //! Membership changes, made one at a time through the leader.
 //!
 //! Invariant: a new master becomes a voter only after it has caught up, so adding one never slows down the quorum. No
-//! two members share a number or a name. A voter is removed only while a quorum of the others is reachable. A retried
+//! two members share an ID or a name. A voter is removed only while a quorum of the others is reachable. A retried
 //! change resumes where the previous attempt stopped.
 
 use std::{
@@ -34,10 +34,10 @@ const CATCH_UP: Duration = Duration::from_secs(60);
 const CAUGHT_UP: u64 = 1000;
 const CHANGE: Duration = Duration::from_secs(10);
 const TRANSFER: Duration = Duration::from_secs(5);
-/// How long another leader is awaited after one was lost during a change.
+/// How long to wait for a new leader after one was lost during a change.
 const ELECTION: Duration = Duration::from_secs(10);
 
-/// Why the members were not changed.
+/// Why a membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     #[error("no leader could be reached; nothing was changed")]
@@ -49,7 +49,7 @@ pub enum MembershipError {
     Unknown(String),
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
     Add(MemberNode),
@@ -58,7 +58,7 @@ pub(crate) enum Change {
 }
 
 impl Store {
-    /// Adds a master that waits to be added, and returns when it votes. For an existing member it updates the
+    /// Adds a master that is waiting to join, and returns once it is a voter. For an existing member, updates its
     /// addresses.
     pub async fn add_master(&self, master: MemberNode) -> Result<(), MembershipError> {
         let id = member_id(&master.name);
@@ -81,7 +81,7 @@ impl Store {
     /// the members here next.
     async fn see(&self, is_so: impl Fn(&StoredMembership) -> bool + Send) {
         let is_so = move |metrics: &openraft::RaftMetrics<TypeConfig>| is_so(&metrics.membership_config);
-        // A master that is cut off, or was removed itself, may never receive it.
+        // A master that is partitioned, or was itself removed, may never receive it.
         let _ = self.0.raft.wait(Some(LEADER_PATIENCE)).metrics(is_so, "a change of the members").await;
     }
 
@@ -115,8 +115,8 @@ impl Store {
                     None => Err(MembershipError::NoLeader),
                 };
                 match result {
-                    // The leader was lost during the change. Adding and removing can be repeated and continue where they
-                    // stopped.
+                    // The leader was lost during the change. Adding and removing are idempotent, so a retry resumes
+                    // where it stopped.
                     Err(MembershipError::Unknown(reason))
                         if !matches!(change, Change::Lead(_))
                             && (unknown.is_none() || Instant::now() < patience) =>
@@ -159,7 +159,7 @@ impl Inner {
         }
     }
 
-    /// Changes the members as the leader.
+    /// Applies a membership change on the leader.
     pub(crate) fn change_here(&self, change: Change) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             match change {
@@ -206,7 +206,7 @@ impl Inner {
         self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id])), false).await
     }
 
-    /// Refuses a new master that would end at commands that it does not know.
+    /// Rejects a new master that does not support the cluster's commands, because it would exit on them.
     async fn check_version(&self, name: &str, peer: &Peer) -> Result<(), MembershipError> {
         let needed = self.published.state.load().level();
         if needed.is_first() {
@@ -217,12 +217,12 @@ impl Inner {
                 "{name} runs {version}, and this cluster needs {} or newer: upgrade {name} first",
                 needed.version()
             ))),
-            // A master that does not answer yet may be started later.
+            // An unreachable master may be started later.
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Accepts a new address of a member only if the member answers there, and no longer at the known address.
+    /// Accepts a member's new address only if the member responds there and no longer responds at the old one.
     async fn check_moved(
         &self,
         id: u64,
@@ -298,7 +298,7 @@ impl Inner {
         rest: &BTreeSet<u64>,
     ) -> Result<(), MembershipError> {
         let (asked, me) = (Instant::now(), self.identity.id());
-        // An answer to an earlier heartbeat may come from a master that has failed since.
+        // A response to an earlier heartbeat may come from a master that has since failed.
         let answers = |metrics: &openraft::RaftMetrics<TypeConfig>, voter: &u64| {
             let answered = metrics.heartbeat.as_ref().and_then(|others| others.get(voter).copied().flatten());
             *voter == me || answered.is_some_and(|answered| answered.elapsed() < asked.elapsed())
@@ -369,7 +369,7 @@ impl Inner {
             let _turn = self.membership.lock().await;
             loop {
                 match self.raft.change_membership(change.clone(), retain).await {
-                    // Another change is in progress, started by an earlier leader or by a call that was given up.
+                    // Another change is in progress, started by an earlier leader or by a call that timed out.
                     Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                         ChangeMembershipError::InProgress(_),
                     ))) => tokio::time::sleep(TRY_AGAIN).await,
@@ -395,7 +395,7 @@ impl Inner {
     }
 }
 
-/// Checks that neither the name nor the number belongs to another member.
+/// Checks that neither the name nor the ID belongs to another member.
 fn check_new(members: &StoredMembership, id: u64, master: &MemberNode) -> Result<(), MembershipError> {
     for (known_id, known) in members.nodes() {
         let refusal = if *known_id == id && known.name != master.name {

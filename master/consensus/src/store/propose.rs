@@ -28,7 +28,7 @@ use crate::raft::{
 pub const LEADER_PATIENCE: Duration = Duration::from_millis(1500);
 /// How long an accepted command may take before its outcome counts as unknown.
 const OUTCOME_PATIENCE: Duration = Duration::from_secs(10);
-/// First delay between two attempts if nothing else triggers a retry. It doubles each time, because thousands of
+/// Initial retry delay, unless something else triggers a retry first. It backs off exponentially, because thousands of
 /// callers may be waiting.
 pub(super) const TRY_AGAIN: Duration = Duration::from_millis(25);
 const TRY_AGAIN_MAX: Duration = Duration::from_millis(200);
@@ -38,7 +38,7 @@ const APPLIED_PATIENCE: Duration = Duration::from_millis(500);
 /// Why a command was not committed, or may not have been.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// The command was certainly not proposed.
+    /// The command was definitely not proposed.
     #[error("no leader could be reached; nothing was changed")]
     NoLeader {
         /// The name of the last known leader.
@@ -47,10 +47,10 @@ pub enum ProposeError {
     /// The command may be committed, now or later.
     #[error("it is unknown whether the command took effect: {reason}")]
     OutcomeUnknown { reason: String },
-    /// No state would accept the command.
+    /// The command is invalid regardless of the state.
     #[error(transparent)]
     Invalid(#[from] Rejection),
-    /// A master would not know the command.
+    /// At least one master does not support the command.
     #[error("this requires all masters to run {version} or newer; {obstacle}")]
     NeedsUpgrade { version: &'static str, obstacle: Obstacle },
     #[error("the command has {bytes} bytes, which exceeds the limit of {MAX_COMMAND_BYTES}")]
@@ -62,7 +62,7 @@ pub enum ProposeError {
 /// The result of one attempt.
 pub(crate) enum Attempt {
     Committed(Committed),
-    /// The command is certainly in no log. Contains the leader, if known.
+    /// The command is definitely not in any log. Contains the leader, if known.
     NotProposed {
         leader: Option<u64>,
     },
@@ -74,7 +74,7 @@ pub(crate) enum Attempt {
 impl Store {
     /// Commits a command with the cluster's time. A follower forwards it to the leader, at most once.
     ///
-    /// Boxed for the same reason as [`crate::shared`]: many functions wait for it.
+    /// Boxed for the same reason as [`crate::shared`]: many functions await it.
     pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<Committed, ProposeError>> {
         Box::pin(self.commit(command))
     }
@@ -124,7 +124,7 @@ impl Store {
 }
 
 impl Store {
-    /// Resolves when this master has not seen `leader` lead for a whole lease.
+    /// Resolves when this master has not seen `leader` as the leader for a whole lease.
     pub fn lost(&self, leader: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.0.lost(leader).await;
@@ -139,18 +139,18 @@ impl Inner {
             Some(leader) if leader == self.identity.id() => self.propose_here(proposal.clone()).await,
             // Boxed, because it would make the future of every command several times as large.
             Some(leader) => Box::pin(self.forward(leader, proposal.bytes().clone())).await,
-            // The leadership of a newly elected leader may not be published yet. Asking openraft costs little.
+            // A newly elected leader may not be published yet, and trying openraft directly is cheap.
             None => self.propose_here(proposal.clone()).await,
         }
     }
 
-    /// Proposes a command that another master forwarded. It is validated again, because the version of that master may
-    /// have other rules.
+    /// Proposes a command that another master forwarded. It is validated again, because that master's version may have
+    /// different rules.
     pub(crate) fn propose_forwarded(&self, proposal: Proposal) -> BoxFuture<'_, Attempt> {
         Box::pin(async move {
             match proposal.check(|kind| kind.check().and_then(|()| self.check_space(kind))) {
                 Ok(()) => self.propose_here(proposal).await,
-                // The command is in no log, so there is no revision to wait for.
+                // The command is not in any log, so there is no revision to wait for.
                 Err(refused) => {
                     Attempt::Committed(Committed { revision: Revision::default(), outcome: Err(refused) })
                 }
@@ -158,7 +158,7 @@ impl Inner {
         })
     }
 
-    /// Refuses new work while the disk of this master is full.
+    /// Rejects new work while this master's disk is full.
     fn check_space(&self, kind: &CommandKind) -> Result<(), Rejection> {
         if !(kind.brings_new_work() && self.disk.is_full()) {
             return Ok(());
@@ -245,12 +245,12 @@ impl Inner {
         Attempt::Committed(Committed { revision, outcome })
     }
 
-    /// Resolves when this master has not seen `leader` lead for a whole lease.
+    /// Resolves when this master has not seen `leader` as the leader for a whole lease.
     pub(super) async fn lost(&self, leader: u64) {
         lost(self.leadership.clone(), leader, self.lease()).await;
     }
 
-    /// Waits until this master knows a leader. Before that it may know no clock but its own, which may be wrong, and a
+    /// Waits until a leader is known. Until then this master may have only its own clock, which may be wrong, and a
     /// command would carry that time into the log.
     async fn wait_for_leader(&self, until: Instant) {
         if self.leadership.borrow().leader_id.is_none() {
@@ -260,7 +260,7 @@ impl Inner {
         }
     }
 
-    /// Waits for a change of leadership, or for a delay that grows each time.
+    /// Waits for a leadership change or for `delay`, which backs off exponentially.
     pub(super) async fn wait_for_news(&self, delay: &mut Duration, until: Instant) {
         let mut leadership = self.leadership.clone();
         leadership.mark_unchanged();
@@ -270,7 +270,7 @@ impl Inner {
     }
 }
 
-/// Resolves when this master has not seen `leader` lead for a whole lease.
+/// Resolves when this master has not seen `leader` as the leader for a whole lease.
 pub(super) async fn lost(mut leadership: watch::Receiver<Leadership>, leader: u64, lease: Duration) {
     loop {
         if leadership.wait_for(|seen| seen.leader_id != Some(leader)).await.is_err() {
@@ -283,7 +283,7 @@ pub(super) async fn lost(mut leadership: watch::Receiver<Leadership>, leader: u6
     }
 }
 
-/// Whether the peer refused the call before it read the command.
+/// Whether the peer rejected the call before reading the command.
 fn refused_at_the_door(status: &tonic::Status) -> bool {
     matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::Unimplemented)
 }

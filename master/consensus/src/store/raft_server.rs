@@ -46,7 +46,7 @@ mod receive;
 #[derive(Debug, Clone)]
 pub struct RaftServer {
     store: Store,
-    /// Limits concurrent transfers to two snapshots: the leader's, and one of a leader that is being replaced.
+    /// Allows two concurrent snapshot transfers: one from the leader, and one from a leader that is being replaced.
     receiving: Arc<Semaphore>,
     received: Arc<AtomicU64>,
 }
@@ -61,7 +61,7 @@ impl RaftServer {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Checks that the caller may talk to this master, and returns the caller's number.
+    /// Checks that the caller may talk to this master, and returns the caller's Raft ID.
     fn admit(&self, metadata: &MetadataMap) -> Result<u64, Status> {
         let text = |key| metadata.get(key).and_then(|value| value.to_str().ok());
         let number = |key| text(key).and_then(|value| value.parse::<u64>().ok());
@@ -89,7 +89,8 @@ impl RaftServer {
         }
     }
 
-    /// Tells a candidate that it was removed. Only the leader does so, because it knows the membership best.
+    /// Rejects a candidate that has been removed. Only the leader does this, because its membership is the most
+    /// current.
     fn refuse_removed(&self, candidate: u64) -> Result<(), Status> {
         let metrics = self.store.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -100,7 +101,7 @@ impl RaftServer {
         Ok(())
     }
 
-    /// How far this master's log is, and which version it runs. The answer grants no vote.
+    /// Reports this master's log position and version, without granting a vote.
     fn standing(&self) -> Voted {
         let inner = &self.store.0;
         let (term, next) = inner.log.standing();
@@ -152,7 +153,7 @@ fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, Status> {
     codec::decode(kind, bytes).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// The error of a master that has no data and must receive some before it takes part.
+/// The error returned by a master that has no data and cannot participate yet.
 fn empty() -> Status {
     let mut status = Status::failed_precondition(
         "this master has no data; it participates once the other masters have made it a learner",
@@ -161,7 +162,7 @@ fn empty() -> Status {
     status
 }
 
-/// An answer with this master's clock.
+/// Builds a response that carries this master's clock reading.
 fn with_clock<T>(answer: T) -> Response<T> {
     let mut response = Response::new(answer);
     response.metadata_mut().insert(CLOCK_KEY, clock::now().unix_ms().into());
@@ -309,14 +310,14 @@ fn change(request: v1::ChangeMembersRequest) -> Result<Change, Status> {
 /// A leader's requests, as a stream.
 struct Requests {
     wire: Streaming<v1::AppendEntriesRequest>,
-    /// The error with which this side ended the stream.
+    /// The error with which this side closed the stream.
     refused: Arc<Mutex<Option<Status>>>,
     store: Store,
 }
 
 impl Requests {
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
-        // A broken connection ends the stream like a completed one. The leader then opens another.
+        // A broken connection is treated as the end of the stream. The leader then opens a new one.
         let message = self.wire.message().await.ok()??;
         self.store.0.last_heard.now();
         match self.read(&message.payload) {
@@ -341,8 +342,8 @@ impl Requests {
         append.try_into().map_err(|error: DecodeError| Status::invalid_argument(error.to_string()))
     }
 
-    /// Compares this member's log with what the leader says it has acknowledged. A member that lacks some of it has
-    /// lost data and must not vote, because its acknowledgement may have committed the missing entries.
+    /// Compares this member's log with the leader's record of what it has acknowledged. A member that lacks some of it
+    /// has lost data and must not vote, because its acknowledgement may have committed the missing entries.
     fn check_memory(&self, append: &Append) -> Result<(), Status> {
         let (term, next) = self.store.0.log.standing();
         let known = next.max(self.store.changed().borrow().0 + 1);

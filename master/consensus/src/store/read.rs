@@ -24,7 +24,7 @@ use super::{
 };
 use crate::raft::network::peers::{Lane, Peer};
 
-/// A follower that lags further behind answers no linearizable reads.
+/// A linearizable read fails if the follower does not catch up within this time.
 const APPLY_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Why this master's state cannot be confirmed as current.
@@ -103,7 +103,7 @@ impl Inner {
         applied.wait_for(|applied| *applied >= revision).await.ok().map(|applied| *applied)
     }
 
-    /// A member, by number.
+    /// Looks up a member by Raft ID.
     pub(super) fn peer(&self, id: u64) -> Option<Peer> {
         use openraft::async_runtime::watch::WatchReceiver as _;
         let members = self.raft.metrics().borrow_watched().membership_config.clone();

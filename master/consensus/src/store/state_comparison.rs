@@ -28,16 +28,16 @@ use crate::raft::{
     network::{self, peers::Lane},
 };
 
-/// How far a member may lag behind the leader when it is asked.
+/// How long a member may take to apply the entry at which states are compared.
 const APPLIED_WITHIN: Duration = Duration::from_secs(5);
-/// Timeout of the question for a digest. A large state takes some seconds on a busy machine.
+/// Timeout for a digest request. A large state takes several seconds on a busy machine.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// Timeout for writing a snapshot.
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
-/// openraft ignores a request for a snapshot while it writes one, so the request is repeated.
+/// Retry interval. openraft ignores a snapshot request while it is writing a snapshot.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a comparison has found. Members have their names.
+/// The result of a comparison. Members are identified by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Comparison {
     /// The states right after this entry were compared.
@@ -58,8 +58,8 @@ struct Answer {
     digest: Option<u32>,
 }
 
-/// Decides which states are wrong. The state that a majority of the voters has is right. If all voters have answered and
-/// there is no majority, it is the leader's, because the cluster already follows its decisions.
+/// Determines which states have diverged. The state held by a majority of the voters is correct. If all voters have
+/// responded and there is no majority, the leader's state wins, because the cluster already follows its decisions.
 fn judge(leader: &str, revision: Revision, answers: &[Answer]) -> Comparison {
     let names = |wanted: &dyn Fn(&Answer) -> bool| {
         answers.iter().filter(|answer| wanted(answer)).map(|answer| answer.name.clone()).collect()
@@ -104,8 +104,8 @@ pub enum ReplaceStateError {
 }
 
 impl Store {
-    /// Compares the states of all members right after a new entry of the log. `replaced`: masters whose state was
-    /// replaced since the last comparison. Only for the leader.
+    /// Compares the states of all members right after a new log entry. `replaced` lists the masters whose state was
+    /// replaced since the last comparison. Call this only on the leader.
     pub async fn compare_states(&self, replaced: Vec<String>) -> Result<Comparison, ProposeError> {
         let kind = CommandKind::CompareStates { replaced };
         let command = Command::by(Actor::Controller("comparison".to_owned()), kind);
@@ -122,7 +122,8 @@ impl Store {
         Ok(comparison)
     }
 
-    /// Gives a member the state of this master. `since`: the comparison that found the difference.
+    /// Replaces a member's state with this master's. `since` is the revision of the comparison that found the
+    /// divergence.
     pub async fn replace_state_of(&self, member: &str, since: Revision) -> Result<(), ReplaceStateError> {
         let members = self.0.members();
         let id = member_id(member);
@@ -173,7 +174,7 @@ impl Inner {
         timeout(APPLIED_WITHIN, reached).await.is_ok_and(|reached| reached.is_ok())
     }
 
-    /// Replaces the state of this master by the one in a snapshot of the leader. Returns when it is on the disk.
+    /// Replaces this master's state with the state from the leader's snapshot. Returns once it is on disk.
     pub(crate) async fn take_state(
         &self,
         meta: &SnapshotMeta,
@@ -190,7 +191,7 @@ impl Inner {
         tracing::warn!(
             "this master's state diverged from the other masters and was replaced with their state"
         );
-        // The snapshot on the disk still has the former state.
+        // The snapshot on disk still contains the old state.
         let applied = *self.published.applied.borrow();
         self.write_snapshot(applied).await
     }
@@ -216,7 +217,7 @@ impl Inner {
 mod tests {
     use super::*;
 
-    /// m1 leads, and m4 does not vote.
+    /// m1 is the leader, and m4 is a learner.
     fn compared(digests: [Option<u32>; 4]) -> (Vec<String>, Option<String>) {
         let names = ["m1", "m2", "m3", "m4"];
         let answers: Vec<_> = names
@@ -241,7 +242,7 @@ mod tests {
             // The leader is the one that differs.
             ([ONE, TWO, TWO, ONE], vec!["m1", "m4"], Some("m2")),
             ([ONE, TWO, THREE, ONE], vec!["m2", "m3"], Some("m1")),
-            // m3 will decide.
+            // m3's digest will break the tie.
             ([ONE, TWO, None, ONE], vec!["m2"], None),
             ([ONE, ONE, None, TWO], vec!["m4"], Some("m1")),
             ([ONE, None, None, ONE], vec![], None),

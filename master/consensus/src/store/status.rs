@@ -24,7 +24,7 @@ pub struct Member {
     pub api_address: String,
     pub cluster_address: String,
     pub role: Role,
-    /// The last index known to be in its log. Only the leader knows this of other members.
+    /// The highest index known to be in its log. For other members, only the leader knows this.
     pub matched: Option<u64>,
     /// Its state differed from the majority's at the last comparison. Only the leader knows this.
     pub state_differs: bool,
@@ -53,7 +53,8 @@ pub struct ClusterStatus {
     pub purged: u64,
     /// This master was started without initial masters, and no cluster has added it yet.
     pub waits_to_be_added: bool,
-    /// This master has no data although a cluster counts on its vote. It takes no part until it may.
+    /// This master has lost its data while a cluster still counts it as a voter. It does not participate until it is
+    /// admitted.
     pub has_lost_data: bool,
 }
 
@@ -92,7 +93,7 @@ impl Store {
             name: self.0.identity.name().to_owned(),
             leader_id: leadership.leader_id,
             leader: leadership.leader.map(|leader| leader.name),
-            // Not that of the metrics, which may be newer than the leader: a term has only one.
+            // The term in the metrics may be newer than the leader reported here, and a term has only one leader.
             term: leadership.term,
             election_timeout: Duration::from_millis(self.0.timing.election_min_ms),
             members,

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::{Inner, ProposeError, Store, propose::LEADER_PATIENCE};
 use crate::raft::version::MasterVersion;
 
-/// Timeout of the question which version a master runs. `skein cluster status` waits for a second in all.
+/// Timeout for querying a master's version. `skein cluster status` waits one second in total.
 const ANSWER_WITHIN: Duration = Duration::from_millis(600);
 
 /// Which version a member of the cluster runs.
@@ -60,7 +60,7 @@ impl Store {
         &self.0.version
     }
 
-    /// How long all masters must have supported a level before the cluster rises to it.
+    /// How long all masters must have supported a level before the cluster is upgraded to it.
     #[must_use]
     pub fn upgrade_delay(&self) -> Duration {
         self.0.upgrade_delay
@@ -78,7 +78,7 @@ impl Store {
         })
     }
 
-    /// What has to happen before the cluster rises to the level of this master; `None` = it has risen.
+    /// What blocks raising the cluster to this master's feature level; `None` if it is already there.
     pub async fn upgrade_waits_for(&self) -> Option<Obstacle> {
         let (state, newest) = (self.snapshot(), self.0.version.level);
         if state.cluster_id().is_none() || state.level() >= newest {

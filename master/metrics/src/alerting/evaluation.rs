@@ -25,15 +25,15 @@ use super::{
 };
 use crate::expression::{Element, Source};
 
-/// After this time, the metrics of a new leader count as complete. Agents send theirs again within seconds after
-/// finding the leader, so metrics that are still missing do not exist.
+/// A new leader's metrics are considered complete after this time. Agents resend theirs within seconds of finding the
+/// leader, so any metric that is still missing does not exist.
 const SETTLED_AFTER: Duration = Duration::from_mins(5);
-/// An ended alert is deleted after this time if all receivers have been notified.
+/// A resolved alert is deleted after this time if all receivers have been notified.
 const KEEP_RESOLVED: Duration = Duration::from_mins(15);
-/// An ended alert is deleted after this time in any case.
+/// A resolved alert is deleted after this time unconditionally.
 const KEEP_UNTOLD: Duration = Duration::from_hours(24);
 
-/// Since when this leader has been recording metrics.
+/// When this leader started recording metrics.
 #[derive(Debug, Clone, Copy)]
 pub struct Warmth {
     pub recording_since: Timestamp,
@@ -90,7 +90,7 @@ pub fn judge(
     judgement
 }
 
-/// The alerts whose expression holds now, by their labels.
+/// The alerts whose condition is currently true, keyed by label set.
 fn holding(
     alerts: &Alerts,
     rule: &Rule,
@@ -136,7 +136,7 @@ fn step(labels: &LabelSet, change: AlertChange) -> AlertStep {
     step_of(labels.clone(), change)
 }
 
-/// Deletes an ended alert when all receivers have been notified.
+/// Deletes a resolved alert once all receivers have been notified.
 fn forget(alerts: &Alerts, alert: &Alert, now: Timestamp) -> Option<AlertStep> {
     let since = now.since(alert.resolved_at.unwrap_or(alert.since));
     let is_owed = || alerts.told().any(|(_, told)| told.firing.contains(&alert.labels));
@@ -151,7 +151,7 @@ struct Pass<'a, S> {
     source: &'a S,
     now: Timestamp,
     warmth: Warmth,
-    /// Number of alerts that may still begin.
+    /// How many more alerts may be created.
     room: &'a mut usize,
 }
 
@@ -218,20 +218,20 @@ impl<S: Source> Pass<'_, S> {
         }
     }
 
-    /// Whether this leader has recorded for so long that missing metrics do not exist.
+    /// Whether this leader has been recording long enough to treat missing metrics as nonexistent.
     fn is_settled(&self) -> bool {
         let recorded = self.now.since(self.warmth.recording_since);
         recorded >= SETTLED_AFTER.max(self.rule.expression.looks_back())
     }
 
-    /// Whether an alert may fire when its expression holds. If the expression depends on missing metrics, the alert
+    /// Whether an alert may fire when its condition is true. If the expression depends on missing metrics, the alert
     /// stays pending until they are known not to exist.
     fn is_sure(&self) -> bool {
         !self.rule.expression.asks_absence() || self.is_settled()
     }
 
-    /// Whether an alert ends when its expression no longer holds. Its metrics must be available again, or the recording
-    /// must be complete.
+    /// Whether an alert may resolve when its condition is no longer true. Its metrics must be available again, or the
+    /// recording must be complete.
     fn is_known(&self, alert: &Alert) -> bool {
         if self.is_settled() {
             return true;
@@ -248,8 +248,7 @@ impl<S: Source> Pass<'_, S> {
     }
 }
 
-/// Restricts the selection to series that belong to the alert: those with the same values of its labels, or without
-/// them.
+/// Restricts the selector to the alert's own series, in which each of the alert's labels is either equal or absent.
 fn narrowed(selector: &Selector, alert: &Alert) -> Selector {
     let mut narrowed = selector.clone();
     for (name, value) in &alert.labels {

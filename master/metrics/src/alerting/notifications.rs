@@ -38,7 +38,7 @@ pub struct Notice {
     /// The alerts of the group that the notification contains: firing ones, and resolved ones that the receiver still
     /// considers firing.
     pub alerts: Vec<NoticeAlert>,
-    /// The receiver already knows all of this.
+    /// The notification contains no changes.
     pub is_repeat: bool,
     /// The log entry of the group before the notification.
     pub before: NotifiedState,
@@ -87,7 +87,8 @@ impl Notice {
         self.log(&self.after)
     }
 
-    /// The log entry to write when the receiver has certainly not got the notification. `None` = no intent was logged.
+    /// The log entry to write when the receiver definitely did not get the notification; `None` if no intent was
+    /// logged.
     #[must_use]
     pub fn refused(&self) -> Option<Sent> {
         self.intent().map(|_| self.log(&self.before))
@@ -163,7 +164,7 @@ fn unneeded(alerts: &Alerts, groups: &BTreeMap<GroupKey, (Manner, Group)>) -> Ve
         groups.get(key).is_some_and(|(_, group)| {
             !group.firing.is_empty()
                 || !group.resolved.is_empty()
-                // The alert is pending again, and the receiver has not been told of its previous end.
+                // The alert is pending again, and the receiver has not been notified of its previous resolution.
                 || told.firing.iter().any(|labels| alerts.alert(labels).is_some())
         })
     };
@@ -184,7 +185,7 @@ fn due(
     let is_sure = |labels: &LabelSet| known.contains(labels) && !unsure.contains(labels);
     let news = group.firing.iter().any(|alert| !is_sure(&alert.labels));
     let over = !group.resolved.is_empty();
-    // Receivers without `send_resolved` get no notification of an end. Their log entry is only updated.
+    // Receivers without `send_resolved` are not notified of resolutions; only their log entry is updated.
     let is_due = match told {
         None => {
             let first = group.firing.iter().filter_map(|alert| alert.fired_at).min()?;
@@ -201,7 +202,8 @@ fn due(
     }
     let said: BTreeSet<&LabelSet> =
         group.firing.iter().chain(&group.resolved).map(|alert| &alert.labels).collect();
-    // Alerts that have been muted since then. The receiver still considers them firing and is notified of their end.
+    // Alerts that have been muted since then. The receiver still considers them firing and is notified of their
+    // resolution.
     let kept = |known: &BTreeSet<&LabelSet>| -> BTreeSet<LabelSet> {
         known.difference(&said).map(|labels| (*labels).clone()).collect()
     };
@@ -294,7 +296,7 @@ impl Manner {
         }
     }
 
-    /// An Alertmanager gets all alerts at once, because it groups them itself.
+    /// Disables grouping for an Alertmanager, which groups alerts itself.
     fn fit_for(mut self, receiver: &Receiver) -> Self {
         if matches!(receiver.kind, ReceiverKind::Alertmanager { .. }) {
             self.group_by.clear();

@@ -9,7 +9,7 @@ use skein_common::{
 };
 use skein_master_state::alerts::Alerts;
 
-/// Why an alert causes no notifications.
+/// Why an alert's notifications are suppressed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Mute {
     pub silences: Vec<SilenceId>,

@@ -60,7 +60,7 @@ fn part(inside: &str) -> Result<Part<'_>, String> {
     })
 }
 
-/// Fills in all placeholders. An invalid text stays unchanged.
+/// Expands all placeholders. An invalid template is returned unchanged.
 pub(super) fn fill(text: &str, labels: &Labels, value: f64) -> String {
     let Ok(parts) = parts(text) else { return text.to_owned() };
     let mut filled = String::new();

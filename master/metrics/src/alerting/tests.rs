@@ -41,7 +41,7 @@ pub(super) fn alertmanager(name: &str) -> Receiver {
     Receiver { kind, ..webhook(name) }
 }
 
-/// The default rules are off. All alerts go to `hook` at once and are repeated every hour.
+/// The default rules are off. All alerts go to `hook` immediately and are repeated every hour.
 pub(super) fn config(rules: Vec<AlertRule>) -> AlertConfig {
     AlertConfig {
         disabled: vec!["*".to_owned()],
@@ -67,7 +67,7 @@ pub(super) struct Town {
     repeated: BTreeMap<GroupKey, Timestamp>,
     /// The values that every pass records.
     pub(super) figures: BTreeMap<String, f64>,
-    /// Receivers refuse all notifications.
+    /// Receivers reject all notifications.
     pub(super) deaf: bool,
     /// Receivers accept notifications, but their responses get lost.
     pub(super) dumb: bool,
@@ -104,7 +104,7 @@ impl Town {
         self.recording_since = self.cluster.now;
     }
 
-    /// 15 s pass. Metrics are recorded, rules are evaluated, and notifications are sent.
+    /// Advances time by 15 s, then records metrics, evaluates rules and sends notifications.
     pub(super) fn pass(&mut self) {
         self.cluster.pass(Duration::from_secs(15));
         self.pass_now();

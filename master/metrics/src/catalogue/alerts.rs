@@ -16,7 +16,7 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
             ("alertname", alert.rule().to_owned()),
             ("alertstate", alert.phase.to_string()),
             ("severity", alert.severity().to_owned()),
-            // All labels are in a single text, because the names of users' labels are not in the catalogue.
+            // All labels are joined into one string, because user-defined label names are not in the catalogue.
             ("alert", own.to_string()),
         ]);
         samples.truth("skein_alerts", &labels, true);

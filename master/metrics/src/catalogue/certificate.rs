@@ -7,7 +7,7 @@ use skein_common::{Timestamp, metric::Labels};
 
 use super::{ClusterFacts, Samples};
 
-/// Maximum size of a PEM text that is read.
+/// Maximum number of bytes of PEM data that are read.
 const MAX_PEM_BYTES: usize = 64 * 1024;
 
 pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
@@ -30,7 +30,7 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
     }
 }
 
-/// The expiry time of the first certificate in a PEM text.
+/// The expiry time of the first certificate in PEM data.
 fn ends_at(pem: &[u8]) -> Option<Timestamp> {
     let pem = std::str::from_utf8(pem.get(..MAX_PEM_BYTES).unwrap_or(pem)).ok()?;
     let (_, rest) = pem.split_once("-----BEGIN CERTIFICATE-----")?;

@@ -54,7 +54,7 @@ pub(super) fn write(samples: &mut Samples, service: &Service, counts: &Counts) {
     }
 }
 
-/// Writes all states, the current one with 1 and the others with 0, so that the end of a state is visible.
+/// Writes every state, with 1 for the current one and 0 for the others, so that leaving a state is visible.
 fn write_status(samples: &mut Samples, instance: &Instance, pod: &Labels) {
     let (phase, ready) = match instance.observed.progress.phase {
         _ if instance.lost => ("Unknown", "unknown"),

@@ -42,7 +42,7 @@ pub(super) fn write(samples: &mut Samples, facts: &MasterFacts) {
     samples.count("skein_raft_snapshot_index", &labels, facts.snapshot);
     if facts.is_leader {
         for member in &facts.members {
-            // A member that has never answered lacks all entries.
+            // A member that has never responded lacks all entries.
             let lag = facts.last_log.saturating_sub(member.matched.unwrap_or(0));
             let labels = labels.with("member", &member.name);
             samples.count("skein_raft_member_lag_entries", &labels, lag);

@@ -14,7 +14,7 @@ use skein_master_state::{ClusterState, state::Service};
 
 use super::{ClusterFacts, QUANTILES, Samples, cores, float, seconds_since, service_labels};
 
-/// Numbers of instances of one service.
+/// Instance counts for one service.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counts {
     pub desired: u64,
@@ -47,8 +47,8 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
     }
 }
 
-/// The replica whose last good backup is the oldest decides. One without any is overdue as if the last one had been made
-/// when its first backup failed, or when the service was changed.
+/// Reports the replica whose last successful backup is oldest. For a replica without one, the deadline counts from its
+/// first failed backup, or else from the service's last update.
 fn write_backups(samples: &mut Samples, state: &ClusterState, service: &Service, labels: &Labels) {
     let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
         return;

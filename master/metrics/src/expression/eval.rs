@@ -18,7 +18,7 @@ use crate::series::{Point, STALE_AFTER, Series, SeriesStore};
 
 /// The source of the time series.
 pub trait Source {
-    /// The matching series with their points in (`from`, `to`]. `is_now`: only series that still exist.
+    /// The matching series with their points in (`from`, `to`]. If `is_now` is set, stale series are omitted.
     fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series>;
 
     /// Maximum age of a series' latest point for the series to count as current.
@@ -90,10 +90,9 @@ impl Expression {
         unique(elements)
     }
 
-    /// The result at `now` for display. A number is one element, and elements of a plain selection keep their names.
+    /// The result at `now` for display. A number is one element, and elements of a plain selector keep their names.
     ///
-    /// # Errors
-    /// As [`Self::elements`].
+    /// # Errors As [`Self::elements`].
     pub fn named(&self, source: &impl Source, now: Timestamp) -> Result<Vec<Element>, EvalError> {
         let Node::Select { selector, offset, .. } = &self.root else {
             return unique(elements(self.evaluate(source, now)?));
@@ -254,7 +253,7 @@ fn call(function: Function, arguments: &[Node], source: &impl Source, now: Times
     })
 }
 
-/// One element with the labels that the selection fixes, when there is no data.
+/// If there is no data, returns one element labeled with the selector's equality matchers.
 fn absent(is_absent: bool, node: Option<&Node>) -> Value {
     if !is_absent {
         return Value::Vector(Vec::new());
@@ -269,7 +268,7 @@ fn absent(is_absent: bool, node: Option<&Node>) -> Value {
     Value::Vector(vec![Element { labels, value: 1.0 }])
 }
 
-/// The window of a range selection, and the series in it.
+/// The window of a range selector, and the series in it.
 fn windows(
     node: Option<&Node>,
     source: &impl Source,

@@ -107,7 +107,7 @@ impl Parser {
         }
     }
 
-    /// Counts one more operator or selection.
+    /// Counts one more operator or selector.
     fn count(&mut self, at: Position) -> Parsed<()> {
         self.parts += 1;
         if self.parts <= MAX_PARTS {
@@ -116,7 +116,7 @@ impl Parser {
         Err(at.error(format!("an expression may have at most {MAX_PARTS} operators and selectors")))
     }
 
-    /// Parses operators that bind more strongly than `weakest`.
+    /// Parses operators that bind more tightly than `weakest`.
     fn expression(&mut self, weakest: u8) -> Parsed<Node> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
@@ -213,7 +213,7 @@ impl Parser {
         self.primary()
     }
 
-    /// A sign binds less strongly than the power operator, and more strongly than all others.
+    /// A unary sign binds less tightly than the power operator, and more tightly than all others.
     fn unary_body(&mut self, at: Position) -> Parsed<Node> {
         let body = self.expression(BinaryOp::Multiply.strength())?;
         if body.gives() == Type::Range {

@@ -31,7 +31,7 @@ fn at(seconds: u64) -> Timestamp {
     Timestamp::from_unix_ms(seconds * 1000)
 }
 
-/// A series with points every 15 s up to now. The last value is the newest.
+/// A series with points every 15 s up to now. The last value is the latest.
 fn series(name: &'static str, labels: &[(&str, &str)], values: &[f64]) -> Series {
     let first = NOW - 15 * (values.len() as u64 - 1);
     let points =
@@ -83,13 +83,13 @@ fn expressions_mean_what_they_mean_in_prometheus() {
         ("1 > bool 2", "0"),
         ("2e3 + 0.5", "2000.5"),
         ("time()", "10000"),
-        // Selections.
+        // Selectors.
         ("up", r#"{node="n1",zone="a"}1 {node="n2",zone="a"}0 {node="n3",zone="b"}1"#),
         ("up{zone=\"a\", node!~'n[3-9]|n2'}", r#"{node="n1",zone="a"}1"#),
         ("{__name__=\"size\", node=\"n2\"}", r#"{node="n2"}1000"#),
         ("nothing", ""),
         ("used offset 30s", r#"{node="n1"}154"#),
-        // Numbers with vectors.
+        // Scalars with vectors.
         ("up == 0", r#"{node="n2",zone="a"}0"#),
         ("0 == up", r#"{node="n2",zone="a"}0"#),
         ("up == bool 0", r#"{node="n1",zone="a"}0 {node="n2",zone="a"}1 {node="n3",zone="b"}0"#),
@@ -199,7 +199,7 @@ fn no_expression_is_too_deep_for_a_thread() {
         assert_eq!(error, "line 1, column 258: an expression may have at most 128 operators and selectors");
         let error = format!("1 +\n{}up", "up+".repeat(100)).parse::<Expression>().unwrap_err();
         assert_eq!((error.line, error.column), (2, 192), "{error}");
-        // Rows of operators within functions and signs.
+        // Operator chains inside function calls and unary signs.
         let deepest = "abs(-(".repeat(20) + "up" + &("+1".repeat(6) + "))").repeat(20);
         let deepest: Expression = deepest.parse().unwrap();
         assert_eq!(deepest.elements(&world(), at(NOW)).unwrap().len(), 3);
@@ -227,7 +227,7 @@ fn elements_of_a_rule_are_told_apart() {
 }
 
 proptest::proptest! {
-    /// No text causes a panic, and every text that parses can be evaluated.
+    /// No input causes a panic, and every expression that parses can be evaluated.
     #[test]
     fn any_text_ends_in_a_result(words in proptest::collection::vec(0usize..WORDS.len(), 0..12)) {
         let text: Vec<&str> = words.iter().map(|word| WORDS[*word]).collect();

@@ -43,7 +43,7 @@ pub struct Segment {
     pub highest: Option<u64>,
 }
 
-/// An entry that a reader requested: from the cache, or its place in a file.
+/// The result of a lookup: a cached entry, or its location in a file.
 #[derive(Debug)]
 pub enum Found {
     Cached(Entry),
@@ -200,7 +200,7 @@ impl Index {
         self.purged = Some(upto);
     }
 
-    /// Returns the part of `range` that the log contains, from memory or as places in files.
+    /// Returns the part of `range` that the log contains, from memory or as file locations.
     pub fn find(&self, range: Range<u64>, max_entries: usize) -> io::Result<Vec<Found>> {
         let end = range.end.min(self.next());
         let cache_start = self.next() - self.cache.len() as u64;

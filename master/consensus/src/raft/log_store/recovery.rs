@@ -94,7 +94,7 @@ pub fn recover(folder: &Path, segment_bytes: u64, cache_bytes: usize) -> Result<
     replay.finish(&segment, end, cache_bytes)
 }
 
-/// Returns the numbers of the segments in ascending order, and deletes files that never became segments.
+/// Returns the numbers of the segments in ascending order, and deletes preallocated files that were never activated.
 fn list(folder: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -151,7 +151,7 @@ impl SegmentFile {
         OpenLogError::Corrupt { file: self.path.clone(), offset, what: what.into() }
     }
 
-    /// Decides about bytes that are not a record: `Ok` means that the log may end here.
+    /// Checks the bytes after the last valid record. `Ok` means that the log may end here.
     fn judge_end(&self, end: &End, is_last: bool) -> Result<(), OpenLogError> {
         let rest = self.at(end.offset);
         if rest.iter().all(|byte| *byte == 0) {
@@ -332,8 +332,7 @@ impl Replay {
     }
 }
 
-/// Removes an incomplete end and closes an open group, so that new records cannot be mistaken for a part of the lost
-/// ones.
+/// Erases a torn tail and closes an open group, so that new records cannot be mistaken for part of the lost group.
 fn seal(segment: &SegmentFile, end: &End, last: Option<Position>) -> io::Result<End> {
     let rest = segment.at(end.offset);
     if let Some(torn) = rest.iter().rposition(|byte| *byte != 0) {
@@ -351,11 +350,11 @@ fn seal(segment: &SegmentFile, end: &End, last: Option<Position>) -> io::Result<
     }
     let mut group = Group::default();
     group.restart(end.group);
-    // This record repeats the present end of the log, so it changes nothing.
+    // This record restates the current end of the log, so it is a no-op.
     group.push(RecordKind::Truncate, &last)?;
     let bytes = group.finish(true);
     if end.offset + bytes.len() as u64 > segment.header.capacity {
-        // There is no room for another record here, so the next one starts a new segment.
+        // Another record does not fit, so the next one starts a new segment.
         return Ok(End { closed: true, ..*end });
     }
     segment.file.write_all_at(bytes, end.offset)?;

@@ -34,9 +34,9 @@ const RECORD_MAGIC: [u8; 2] = *b"SR";
 pub const RECORD_HEADER: usize = 20;
 const END: u8 = 0xA5;
 const ALIGN: usize = 8;
-/// Size of the parts in which a segment is filled with zeros.
+/// Chunk size for zero-filling a segment.
 const PART: usize = 1 << 18;
-/// Length of the pause after each part, as a multiple of the time that writing the part took.
+/// The pause after each chunk, as a multiple of the time that the chunk took to write.
 const PAUSE: u32 = 4;
 /// The last record that one fdatasync covers.
 const LAST_OF_GROUP: u8 = 1;
@@ -262,7 +262,7 @@ pub fn number_of(path: &Path) -> Option<u64> {
     (name.len() == 20).then(|| name.parse().ok())?
 }
 
-/// Makes changes of a directory durable.
+/// Syncs a directory, so that changes to its entries are durable.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -279,7 +279,7 @@ pub struct Prepared {
 /// compared with 361 µs where the space was only reserved, and 1,130 µs at the end of a growing file (ext4, a busy
 /// machine, best of three medians). If the disk is full, the file is removed.
 ///
-/// Until `is_urgent`, the disk is left to the log most of the time. Unpark the thread when setting it.
+/// Until `is_urgent` is set, writing is throttled in favor of the log. Unpark the thread when setting it.
 pub fn prepare(folder: &Path, number: u64, capacity: u64, is_urgent: &AtomicBool) -> io::Result<Prepared> {
     let path = folder.join(format!("{number:020}.new"));
     let file = OpenOptions::new().create(true).truncate(true).read(true).write(true).open(&path)?;
@@ -292,8 +292,8 @@ pub fn prepare(folder: &Path, number: u64, capacity: u64, is_urgent: &AtomicBool
     }
 }
 
-/// An fdatasync of the log waits for everything that the disk is writing. Each part is therefore written and synced by
-/// itself, and followed by a pause.
+/// An fdatasync of the log waits for all pending writes on the disk. Each chunk is therefore written and synced
+/// separately, followed by a pause.
 fn fill(file: &File, capacity: u64, is_urgent: &AtomicBool) -> io::Result<()> {
     let zeros = vec![0; PART];
     let mut at = 0;

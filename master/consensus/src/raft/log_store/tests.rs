@@ -128,7 +128,7 @@ fn vote(term: u64) -> Vote {
     Ballot { term, member: 7, committed: true }.into()
 }
 
-/// End of the last record that is written, by its end byte.
+/// The end of the last written record, located by its end byte.
 fn used(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1
 }
@@ -255,7 +255,7 @@ async fn a_torn_end_is_cut_and_the_log_goes_on() {
         let file = log.last_segment();
         let mut bytes = fs::read(&file).unwrap();
         let end = used(&bytes).next_multiple_of(8);
-        // A sector is lost whole.
+        // A sector is always lost in its entirety.
         let from = (end - lost_from_end) / 512 * 512;
         bytes[from..end].fill(0);
         fs::write(&file, &bytes).unwrap();
@@ -296,7 +296,7 @@ async fn a_flipped_bit_anywhere_is_refused() {
     let good = fs::read(&file).unwrap();
     let end = used(&good);
     for (record, at) in records(&good).into_iter().enumerate() {
-        // Header, payload and end byte, of the last record too: it was acknowledged.
+        // Corrupt the header, payload and end byte of every record, including the last one, which was acknowledged.
         for byte in [at, at + 2, at + 5, at + 9, at + 17, at + 30] {
             let mut damaged = good.clone();
             damaged[byte] ^= 0x40;
@@ -346,7 +346,7 @@ async fn short_and_missing_segments_are_refused() {
         log.refusal();
         fs::write(segment, bytes).unwrap();
     }
-    // The end of a finished segment, cleanly missing.
+    // A completed segment whose last record is zeroed out.
     let bytes = fs::read(&segments[1]).unwrap();
     let mut damaged = bytes.clone();
     damaged[*records(&bytes).last().unwrap()..].fill(0);
@@ -362,7 +362,7 @@ async fn what_committed_alone_leaves_behind_is_no_damage() {
         log.save_committed(Some(log_id(1, 1))).await.unwrap();
     })
     .await;
-    // The writer wrote it when it ended, without a sync.
+    // The writer wrote it at shutdown, without a sync.
     assert_eq!(log.contents().await.committed, Some(log_id(1, 1)));
     log.with(async |log| append(log, 1, 2..4).await).await;
     let contents = log.contents().await;
@@ -445,7 +445,7 @@ impl Model {
                 self.entries.retain(|index, _| keep.is_some_and(|keep| *index <= keep));
             }
             7 => {
-                // Beyond the end too, as after a snapshot.
+                // This may be past the end, as after a snapshot.
                 let upto = random.random_range(0..self.next() + 2);
                 let term = self.entries.get(&upto).copied().unwrap_or(self.term);
                 if self.purged.is_none_or(|purged| purged.index < upto) {

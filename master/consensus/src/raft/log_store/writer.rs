@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// A larger group is written at once, so that one fdatasync stays short.
+/// A group is flushed as soon as it reaches this size, so that each fdatasync stays short.
 const GROUP_BYTES: usize = 8 << 20;
 /// A new `committed` position alone is not worth an fdatasync. It is written separately only if no other request
 /// follows within this time.
@@ -75,7 +75,7 @@ pub struct Writer {
     /// The state after the records written so far. The header of a new segment repeats it.
     pub state: Checkpoint,
     pub fatal: FatalHandler,
-    /// Holds the lock on the folder, which is released when this thread ends.
+    /// Holds the directory lock until this thread exits.
     _lock: File,
     group: Group,
     waiting: Vec<Waiter>,
@@ -101,7 +101,7 @@ impl Preparation {
         Ok(Self { thread, is_urgent })
     }
 
-    /// Waits for the segment, which is now filled without pauses.
+    /// Waits for the segment, which is now filled without throttling.
     fn finish(self) -> io::Result<Prepared> {
         self.is_urgent.store(true, Ordering::Relaxed);
         self.thread.thread().unpark();
@@ -151,7 +151,7 @@ impl Writer {
             }
         }
         if self.unsaved_committed.is_some() {
-            // Best effort: it only shortens the next start.
+            // Best effort: it only speeds up the next startup.
             let _ = self.write_committed_alone();
         }
         drop(self.next.take().map(Preparation::finish));
@@ -316,7 +316,7 @@ impl Writer {
         let now = AtomicBool::new(true);
         let prepared = match self.next.take().map(Preparation::finish) {
             Some(Ok(prepared)) => prepared,
-            // The reason of the earlier failure (a full disk) may be gone by now.
+            // The cause of the earlier failure (a full disk) may have been resolved.
             Some(Err(_)) | None => {
                 segment::prepare(&self.folder, number, self.segment_bytes.max(room), &now)?
             }
@@ -359,7 +359,7 @@ impl Writer {
         segment::sync_folder(&self.folder)
     }
 
-    /// Ends the process. In tests, where the process continues, it refuses all further requests.
+    /// Terminates the process. In tests, where the process keeps running, rejects all further requests.
     fn fail(&mut self, error: &io::Error, requests: &mpsc::Receiver<Request>) {
         self.fatal.call(&format!(
             "writing the Raft log in {} failed: {error}; no further writes are acknowledged, and the log is \

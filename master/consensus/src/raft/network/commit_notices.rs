@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 /// How long a request without entries waits for the next one.
 const NEXT_WITHIN: Duration = Duration::from_millis(2);
-/// After a batch of several writers, this many requests without entries may wait.
+/// After a batch from several writers, this many requests without entries may be delayed.
 const WAITS_AFTER_BATCH: u8 = 4;
 
-/// Passes on `requests`, without those that have no entries and are soon followed by another one.
+/// Forwards `requests`, dropping any request without entries that is closely followed by another.
 pub fn merged<R>(requests: impl Stream<Item = R> + Unpin, entries: fn(&R) -> usize) -> impl Stream<Item = R> {
     stream::unfold((requests.fuse(), 0), move |(mut requests, mut waits)| async move {
         let mut request = requests.next().await?;

@@ -1,9 +1,9 @@
 //! Connections to the other masters: three per peer, kept open and shared.
 //!
 //! Invariant: heartbeats and votes never queue behind replication, and neither queues behind a snapshot. Connections
-//! open on first use and reconnect automatically. Every wait for a peer has a timeout. Members are identified by
-//! number: if a member is unreachable at its address in the membership, this master falls back to the address that it
-//! was given at startup.
+//! open on first use and reconnect automatically. Every wait for a peer has a timeout. Members are identified by ID: if
+//! a member is unreachable at its address in the membership, this master falls back to the address that it was given at
+//! startup.
 
 use std::{
     collections::BTreeMap,
@@ -42,18 +42,18 @@ pub const MEMBER_KEY: &str = "skein-member";
 pub const TARGET_KEY: &str = "skein-target";
 /// Marks a rejection: the member has no data and may not take part in consensus yet (`voting_without_data.rs`).
 pub const EMPTY_KEY: &str = "skein-empty";
-/// The sender's clock, in milliseconds since 1970. Sent with a leader's heartbeats, and with responses to heartbeats
-/// and to candidates.
+/// The sender's clock, in milliseconds since the Unix epoch. Sent with a leader's heartbeats, and with responses to
+/// heartbeats and to candidates.
 pub const CLOCK_KEY: &str = "skein-clock";
 
 /// Largest message between masters: a replication message is kept near 2 MiB, but one command may
 /// be as large as [`crate::store::MAX_COMMAND_BYTES`].
 pub const MAX_MESSAGE_BYTES: usize = 32 << 20;
-/// Timeout for an address that does not respond. A refused connection fails at once.
+/// Timeout for an address that does not respond. A refused connection fails immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of the question how far a peer's log is, and which version it runs.
+/// Timeout for querying a peer's log position and version.
 const STANDING_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum time between two switches to another address of a master, so that calls that fail together cause only one.
+/// Minimum interval between switches to a peer's other address, so that concurrent failures cause only one switch.
 const TURN_EVERY: Duration = Duration::from_millis(300);
 /// A clock reading that is older than this is ignored.
 const CLOCK_AGE: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub type Client = RaftServiceClient<InterceptedService<Channel, Headers>>;
 
-/// Separates traffic that must not delay each other.
+/// A traffic class. Each has its own connection, so that they cannot delay each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
     /// Replication, and forwarded commands in the other direction.
@@ -73,15 +73,15 @@ pub enum Lane {
     Snapshot,
 }
 
-/// The other masters, by number.
+/// The other masters, by Raft ID.
 #[derive(Debug, Clone)]
 pub struct Peers {
     identity: Identity,
     trust: Trust,
     known: Arc<Mutex<BTreeMap<u64, Peer>>>,
-    /// Addresses of members that this master was given at its start. They may be newer than those in the membership.
+    /// Member addresses that this master was given at startup. They may be newer than the addresses in the membership.
     told: Arc<BTreeMap<u64, String>>,
-    /// The metrics of consensus, which is created after this.
+    /// Raft's metrics. They are set later, because the Raft instance is created after this struct.
     metrics: Arc<OnceLock<Metrics>>,
     /// The last clock reading of each member, and when it arrived.
     clocks: Arc<Mutex<BTreeMap<u64, (Timestamp, Instant)>>>,
@@ -97,11 +97,11 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
-/// How far a master's log is, according to that master.
+/// The state of a master's log, as reported by that master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogStatus {
-    /// Its log contains at most the formation of the cluster. `ready`: it has seen that this is true for every
-    /// initial master.
+    /// Its log contains at most the bootstrap entry. `ready` is set once it has confirmed this for every initial
+    /// master.
     New {
         ready: bool,
     },
@@ -121,7 +121,7 @@ pub struct Peer {
     /// The index of the route in use, and when it was chosen.
     route: Arc<Mutex<(usize, Option<Instant>)>>,
     reachable: Arc<AtomicBool>,
-    /// The peer has said that its data is lost.
+    /// The peer has reported that it lost its data.
     empty: Arc<AtomicBool>,
     /// One past the last entry that the peer has acknowledged to this leader.
     acknowledged: Arc<AtomicU64>,
@@ -131,7 +131,7 @@ pub struct Peer {
 /// The connections to each address of a master.
 #[derive(Debug)]
 struct Connections {
-    /// The keys that opened them.
+    /// The version of the keys with which the connections were opened.
     trust: TrustVersion,
     routes: Vec<[Channel; 3]>,
 }
@@ -168,7 +168,7 @@ impl Peers {
 
     /// Sets the source of the membership.
     pub fn follow(&self, metrics: MetricsReceiver) {
-        // There is only one consensus, so later calls are ignored.
+        // There is only one Raft instance, so later calls are ignored.
         let _ = self.metrics.set(Metrics(metrics));
     }
 
@@ -191,8 +191,8 @@ impl Peers {
         aged.filter(|(_, age)| *age < CLOCK_AGE).map(|(time, age)| time + age).collect()
     }
 
-    /// Whether a member may take part without data. This is so for a learner, and for the only other voter, because
-    /// then everything that was committed is in this master's log.
+    /// Whether a member may participate without data. This is true for a learner. It is also true for the only other
+    /// voter, because this master's log then contains every committed entry.
     #[must_use]
     pub fn may_be_empty(&self, id: u64) -> bool {
         let Some(metrics) = self.metrics.get() else { return false };
@@ -222,7 +222,7 @@ impl Peers {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&id)?.round_trip.average()
     }
 
-    /// Queries the log position of the master with this number at exactly this address; `None` if it is unreachable.
+    /// Queries the log position of the master with this ID at exactly this address; `None` if it is unreachable.
     pub async fn standing_at(&self, id: u64, node: &MemberNode) -> Option<LogStatus> {
         self.peer(id, node, None).ok()?.standing().await
     }
@@ -279,7 +279,7 @@ impl Peer {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Calls that began before the cluster key was replaced finish on the former connection.
+    /// Calls that started before the cluster key was rotated finish on the old connection.
     fn channel(&self, route: usize, lane: Lane) -> Channel {
         let mut connections = self.connections.load_full();
         if connections.trust != self.trust.version() {
@@ -341,11 +341,11 @@ impl Peer {
     pub async fn standing(&self) -> Option<LogStatus> {
         let voted = match self.ask().await {
             Ok(voted) => voted,
-            // A leader of an earlier version answers this to a master that is not a member.
+            // A leader of an earlier version returns this to a master that is not a member.
             Err(status) if status.code() == tonic::Code::PermissionDenied => return Some(LogStatus::HasData),
             Err(_) => return None,
         };
-        // Entry 0 is the formation itself.
+        // Entry 0 is the bootstrap entry.
         Some(match voted.last {
             Some(last) if last.index > 0 => LogStatus::HasData,
             Some(_) | None => LogStatus::New { ready: voted.takes_part.unwrap_or(true) },
@@ -426,7 +426,7 @@ impl Interceptor for Headers {
     }
 }
 
-/// Whether a failed call certainly never reached the peer: no connection could be made.
+/// Whether a failed call definitely never reached the peer, because no connection could be established.
 #[must_use]
 pub fn never_sent(status: &Status) -> bool {
     causes(status).any(<dyn Error>::is::<tonic::ConnectError>)

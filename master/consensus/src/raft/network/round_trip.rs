@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::Instant;
 
-/// After this time without an answer, the round trip is unknown.
+/// After this long without a response, the round-trip time is unknown.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
 /// A moving average in which each sample has a weight of 1/8, as in TCP. All clones share it.

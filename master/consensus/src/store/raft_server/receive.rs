@@ -26,12 +26,12 @@ use crate::raft::{
     term_of,
 };
 
-/// A leader that sends nothing for this long has given up the transfer.
+/// A transfer is considered abandoned if the leader sends nothing for this long.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// Deletes the received file, unless it was adopted (and renamed) meanwhile.
+/// Deletes the received file on drop, unless it has been adopted (and renamed).
 struct Aside(PathBuf);
 
 impl Drop for Aside {
@@ -87,7 +87,7 @@ impl RaftServer {
         })
     }
 
-    /// Takes the state of the leader in place of this master's own. The log stays as it is.
+    /// Replaces this master's state with the leader's. The log is unchanged.
     async fn replace_state(
         &self,
         vote: Vote,
@@ -104,7 +104,7 @@ impl RaftServer {
         Ok(vote)
     }
 
-    /// Checks what openraft assumes, because it would panic otherwise.
+    /// Validates openraft's preconditions, because it panics if they are violated.
     fn check(&self, vote: &Vote, meta: &SnapshotMeta) -> Result<(), Status> {
         let Some(last) = meta.last_log_id else {
             return Err(Status::invalid_argument("the snapshot covers nothing"));

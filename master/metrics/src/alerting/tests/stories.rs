@@ -28,7 +28,7 @@ fn an_alert_waits_fires_and_is_over_and_everybody_hears_once() {
     let alert = town.cluster.state.alerts().alerts().next().unwrap().clone();
     assert_eq!((alert.annotations["summary"].as_str(), alert.value.as_str()), ("n1 at 11", "11"));
     assert_eq!(alert.labels, set(&[("alertname", "High"), ("node", "n1"), ("severity", "warning")]));
-    // Without news, no command is proposed and no notification is sent.
+    // Without changes, no command is proposed and no notification is sent.
     town.commands();
     town.passes(100);
     assert_eq!((town.commands(), town.heard()), (0, vec![]));
@@ -107,7 +107,7 @@ fn figures_that_are_not_back_yet_do_not_end_an_alert() {
     town.measure("n1", 1.0);
     town.pass();
     assert!(!town.is_firing(), "it is known to be well");
-    // If the metrics never come back, the alert ends some minutes later.
+    // If the metrics never return, the alert resolves a few minutes later.
     town.measure("n1", 11.0);
     town.passes(10);
     assert!(town.is_firing());
@@ -117,7 +117,7 @@ fn figures_that_are_not_back_yet_do_not_end_an_alert() {
     assert!(town.is_firing());
     town.passes(2);
     assert!(!town.is_firing());
-    // Without a failover, the alert ends at once when its metric is missing, as in Prometheus.
+    // Without a failover, the alert resolves immediately when its metric is missing, as in Prometheus.
     town.measure("n1", 11.0);
     town.passes(4);
     assert!(town.is_firing());
@@ -189,8 +189,8 @@ fn alerts_of_a_group_are_told_together() {
     town.measure("n2", 11.0);
     town.passes(2);
     assert_eq!(town.heard(), ["hook: +n1 +n2"]);
-    // News for a group that was notified before waits for the group interval. The notification also contains the alerts
-    // that still fire.
+    // Changes to a group that was already notified wait for the group interval. The notification also contains the
+    // alerts that still fire.
     town.measure("n3", 11.0);
     town.measure("n1", 1.0);
     town.passes(3);
@@ -257,7 +257,7 @@ fn a_silence_holds_until_its_end_and_no_longer() {
     assert_eq!((town.is_firing(), town.heard()), (true, vec![]));
     town.passes(15);
     assert_eq!(town.heard(), ["hook: +n1"]);
-    // A receiver that was notified of an alert is notified of its end, even if the alert is silenced now.
+    // A receiver that was notified of an alert is notified of its resolution, even if the alert is silenced now.
     let kind = silence(&town, "node=~\"n.\"", 60);
     town.cluster.accept(kind);
     town.measure("n1", 1.0);
@@ -313,7 +313,7 @@ fn an_alertmanager_is_told_again_and_again_until_it_is_over() {
         (3, 0),
         "every minute, and nothing is replicated for it"
     );
-    // The receiver's knowledge is kept while the alert is silenced.
+    // The alert is still resent to Alertmanager while it is silenced.
     let kind = silence(&town, "node=n1", 60);
     town.cluster.accept(kind);
     town.passes(8);
