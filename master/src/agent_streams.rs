@@ -43,11 +43,11 @@ pub enum NotOpened {
 /// The leader's requests for streams of one kind.
 #[derive(Debug)]
 pub struct AgentStreams<S> {
-    /// Names the streams in errors, in the plural.
+    /// Plural noun that describes the streams in error messages.
     what: &'static str,
     pub sessions: Arc<Registry>,
     pub tasks: TermTasks,
-    /// Where each requested stream is awaited, and from which node, by the id of the request.
+    /// Pending requests by ID, each with the node that must open the stream and the channel that delivers it.
     awaited: Mutex<HashMap<String, (NodeId, oneshot::Sender<S>)>>,
 }
 
@@ -87,13 +87,13 @@ impl<S> AgentStreams<S> {
         let unknown = || SessionError::UnknownStream { what: self.what, id: id.to_owned() };
         let mut awaited = self.awaited();
         let (node, _) = awaited.get(id).ok_or_else(unknown)?;
-        // Another node cannot take the place of the one that was asked.
+        // Only the node that received the request may open the stream.
         if current_call::node().is_some_and(|caller| caller != *node) {
             return Err(unknown());
         }
         let (_, waiting) = awaited.remove(id).ok_or_else(unknown)?;
         drop(awaited);
-        // If the call has ended meanwhile, the stream is dropped, and thereby ends.
+        // If the call has been canceled in the meantime, the stream is dropped, which closes it.
         let _ended = waiting.send(stream);
         Ok(())
     }
@@ -134,7 +134,7 @@ mod tests {
 
     const NODE: u64 = 1;
 
-    /// Streams of numbers, from an agent that is connected.
+    /// Creates streams with `u32` as their payload, and one connected agent.
     fn streams() -> Arc<AgentStreams<u32>> {
         let sessions = Arc::new(Registry::default());
         let (session, node) = (SessionId::from_random(1), NodeId::from_random(NODE));

@@ -60,17 +60,17 @@ impl BackupPlan {
     /// When the next backup is due. If there is no earlier backup, it is due immediately.
     #[must_use]
     pub fn due(&self, last: Option<Timestamp>, now: Timestamp) -> Timestamp {
-        // A backup of the future was made with a wrong clock.
+        // A backup dated in the future was taken while the clock was wrong.
         last.and_then(|last| self.calendar.after(last.min(now))).unwrap_or(now)
     }
 
-    /// When the last backup is too old: at the second scheduled time after it.
+    /// When the last backup becomes overdue: at the second scheduled time after it.
     fn overdue(&self, last: Timestamp) -> Option<Timestamp> {
         self.calendar.after(self.calendar.after(last)?)
     }
 }
 
-/// Why there is no new backup.
+/// Why a backup could not be saved.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     #[error("cannot write to {}", folder.display())]
@@ -83,18 +83,18 @@ pub enum SaveError {
     Make(#[source] io::Error),
 }
 
-/// What is known about scheduled backups.
+/// The status of scheduled backups.
 #[derive(Debug, Default)]
 struct BackupHistory {
-    /// The last good one.
+    /// Time of the last successful backup.
     last: Option<Timestamp>,
-    /// When this master began to look after them.
+    /// When this master took over the backup schedule.
     since: Option<Timestamp>,
     problem: Option<String>,
     restore_test: Option<RestoreTest>,
 }
 
-/// Makes backups of one master's state. Cheap to clone.
+/// Takes backups of one master's state. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Backups(Arc<Inner>);
 
@@ -104,7 +104,7 @@ struct Inner {
     security: Security,
     plan: Option<BackupPlan>,
     history: Mutex<BackupHistory>,
-    /// Held while a backup is written to a folder: a slow one may outlast the term in which it began.
+    /// Held while a backup is written to a directory, because a slow backup may outlast the term in which it started.
     saving: Mutex<()>,
 }
 
@@ -158,18 +158,18 @@ impl Backups {
         let mut stored = plan.target.list().await.unwrap_or_default().into_iter();
         let last = stored.find(|one| one.is_scheduled_for(cluster)).map(|one| one.header.created_at);
         let now = self.0.store.now();
-        // A backup made while a clock was ahead would otherwise count as new for as long as that clock was wrong.
+        // Otherwise a backup taken while the clock was ahead would count as recent until real time caught up with it.
         let last = last.map(|last| last.min(now));
         *self.history() = BackupHistory { last, since: Some(now), ..BackupHistory::default() };
     }
 
-    /// When the last good backup was made.
+    /// When the last successful backup was taken.
     #[must_use]
     pub fn last(&self) -> Option<Timestamp> {
         self.history().last
     }
 
-    /// Why the last try failed.
+    /// Why the last attempt failed.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         self.history().problem.clone()
@@ -181,10 +181,10 @@ impl Backups {
         self.history().restore_test.clone()
     }
 
-    /// Makes a scheduled backup, reads it back and deletes those that are no longer needed.
+    /// Takes a scheduled backup, verifies it by reading it back, and deletes expired backups.
     ///
     /// # Errors
-    /// When there is no new backup. Nothing was deleted then.
+    /// When the backup could not be saved. Nothing is deleted in that case.
     pub async fn save(&self, plan: &BackupPlan) -> Result<(), SaveError> {
         let saved = match &plan.target {
             BackupTarget::Folder(folder) => {
@@ -208,7 +208,7 @@ impl Backups {
         saved.map(drop)
     }
 
-    /// Runs work that occupies a thread. A panic becomes an error, because the leader must go on.
+    /// Runs `work` on a blocking thread. A panic becomes an error, because the leader must keep running.
     async fn aside<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
@@ -235,7 +235,7 @@ impl Backups {
     }
 
     async fn save_to_bucket(&self, folder: &BucketFolder) -> Result<Header, SaveError> {
-        // What is wrong with the settings, the keys or their rights shows here, before a new file is sent.
+        // Listing first exposes invalid settings, credentials or permissions before a new file is uploaded.
         let mut stored = folder.list().await?;
         let made = self.aside(|backups| {
             let state = backups.0.store.snapshot();
@@ -252,7 +252,7 @@ impl Backups {
         match checked.await.map_err(BackupError::from).flatten() {
             Ok(broken) => note_broken(broken),
             Err(error) => {
-                // It would count as the newest backup.
+                // Otherwise the corrupt file would count as the latest backup.
                 if let Err(error) = folder.delete(&file).await {
                     tracing::warn!(error = &error as &dyn Error, file, "cannot delete a corrupt backup");
                 }
@@ -289,7 +289,7 @@ impl Backups {
         tested
     }
 
-    /// For the metrics of the leader.
+    /// The backup status for the leader's metrics.
     #[must_use]
     pub fn facts(&self) -> BackupFacts {
         let Some(plan) = self.plan() else { return BackupFacts::default() };
@@ -302,7 +302,7 @@ impl Backups {
 
 fn note_broken(broken: usize) {
     if broken > 0 {
-        // The masters work with this state, so it is worth a backup.
+        // The masters are running with this state, so it is still worth backing up.
         tracing::warn!(broken, "the replicated state violates invariants: skein backup verify lists them");
     }
 }

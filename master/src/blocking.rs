@@ -4,7 +4,7 @@
 
 use std::{any::Any, future, panic};
 
-/// Without its type, so that the code of tokio's tasks is compiled once and not for each caller.
+/// Type-erased, so that tokio's task code is compiled once rather than for each caller.
 type Outcome = Box<dyn Any + Send>;
 
 /// Returns the result of `work`. Work that has started continues if this future is dropped.
@@ -19,7 +19,7 @@ async fn on_thread(work: Box<dyn FnOnce() -> Outcome + Send>) -> Outcome {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome,
         Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and this task with it.
+        // The runtime is shutting down and will drop this task.
         Err(_) => future::pending().await,
     }
 }

@@ -23,7 +23,7 @@ use crate::{
     sessions::registry::Registry,
 };
 
-/// What the metrics of the cluster are computed from.
+/// The inputs from which cluster metrics are computed.
 #[derive(Debug)]
 pub struct ClusterMetrics {
     pub store: Store,

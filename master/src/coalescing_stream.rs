@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 #[derive(Debug)]
 pub struct Gathered<S> {
     stream: S,
-    /// The other tasks have had their turn since the last flush.
+    /// This stream has already yielded to other tasks since the last flush.
     writing: bool,
 }
 
@@ -59,8 +59,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
-    /// Without vectored writes HTTP/2 first joins frames of up to 1 KiB, which most answers are. With them it would
-    /// write frame by frame.
+    /// Without vectored writes, HTTP/2 coalesces frames of up to 1 KiB, which covers most responses. With them, it
+    /// would write each frame separately.
     fn is_write_vectored(&self) -> bool {
         false
     }

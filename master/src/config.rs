@@ -327,7 +327,7 @@ impl Settings {
         Ok(Config { master, log_format: self.log_format.unwrap_or_default() })
     }
 
-    /// `--address` replaces the host of a default.
+    /// Returns `given` if it is set, or else `default` with its host replaced by `--address`.
     fn listen_address(&self, given: Option<&String>, default: &str) -> String {
         let host = self.address.as_deref().map(|address| match address.parse::<Ipv6Addr>() {
             Ok(address) => format!("[{address}]"),
@@ -378,7 +378,7 @@ impl Settings {
     }
 
     fn is_secured(&self, joining: &Joining) -> bool {
-        // A master that lost its key says so when it starts.
+        // A master that has lost its key still counts as secured, and reports the loss at startup.
         let files = [KEY_FILE, TLS_ONLY_FILE];
         let saved =
             self.data_dir.as_ref().is_some_and(|folder| files.iter().any(|file| folder.join(file).exists()));
@@ -452,7 +452,7 @@ impl Settings {
         };
         let target = BackupTarget::of_setting(folder, &bucket).unwrap_or_else(|reasons| {
             wrong.extend(reasons);
-            // The schedule is checked nevertheless, so that everything that is wrong is reported at once.
+            // Still validate the schedule, so that all errors are reported together.
             folder.clone().into()
         });
         let schedule = self.backup_schedule.as_deref().unwrap_or(DEFAULT_SCHEDULE);

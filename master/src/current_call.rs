@@ -11,7 +11,7 @@ tokio::task_local! {
     static CALL: Arc<Call>;
 }
 
-/// One call.
+/// The context of one call.
 #[derive(Debug)]
 pub struct Call {
     pub caller: Caller,
@@ -25,7 +25,7 @@ impl Call {
         Arc::new(Self { caller, object: Mutex::default() })
     }
 
-    /// Returns the object once, after the call.
+    /// Takes the changed object. Call this once, after the handler has returned.
     #[must_use]
     pub fn take_object(&self) -> String {
         std::mem::take(&mut self.object.lock().unwrap_or_else(PoisonError::into_inner))
@@ -43,7 +43,7 @@ pub fn caller() -> Caller {
     CALL.try_with(|call| call.caller.clone()).unwrap_or(Caller::Anybody)
 }
 
-/// The node that calls; `None` if the caller is no node with a known key.
+/// The calling node; `None` if the caller is not a node with a known key.
 #[must_use]
 pub fn node() -> Option<NodeId> {
     match caller() {

@@ -55,15 +55,15 @@ use watch::Watches;
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// Like [`blocking::run`], for work that can be cancelled. When the caller has gone or the deadline has passed, the call's
-/// future is dropped, and `work` sees it in [`Caller::is_waiting`].
+/// Like [`blocking::run`], for cancelable work. When the caller disconnects or the deadline passes, the call's future
+/// is dropped, which `work` can detect with [`Caller::is_waiting`].
 async fn run_for_caller<T: Send + 'static>(work: impl FnOnce(&Caller) -> T + Send + 'static) -> T {
     let caller = Caller(CancellationToken::new());
     let _gone = caller.0.clone().drop_guard();
     blocking::run(move || work(&caller)).await
 }
 
-/// Tells whether a call's answer is still wanted.
+/// Indicates whether the caller is still waiting for the response.
 struct Caller(CancellationToken);
 
 impl Caller {
@@ -91,7 +91,7 @@ impl std::ops::Deref for Api {
     }
 }
 
-/// What every service of the API needs.
+/// The dependencies shared by all API services.
 #[derive(Debug)]
 pub struct ApiParts {
     store: Store,

@@ -29,7 +29,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-/// Maximum length of a server's error text in our errors.
+/// Maximum length of the server's error text that is included in an error.
 const SAID_BYTES: usize = 200;
 
 /// The limits of one call.
@@ -47,7 +47,7 @@ impl Default for Bounds {
     }
 }
 
-/// A request; made by a function with the name of its method, such as [`Call::get`].
+/// An HTTP request. The constructors are named after the method, such as [`Call::get`].
 #[derive(Debug, Clone)]
 pub struct Call {
     method: Method,
@@ -166,7 +166,7 @@ struct Target {
     path: String,
 }
 
-/// Returns what is wrong with a URL, for validation; `None` if it can be used.
+/// Validates a URL. Returns the problem, or `None` if the URL is usable.
 #[must_use]
 pub fn wrong_url(url: &str) -> Option<String> {
     target(url).err()
@@ -272,7 +272,7 @@ async fn speak(
     let authority = || target.authority.clone();
     let failed = |source| HttpError::Exchange { authority: authority(), source };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    // The connection is driven by this task, next to the exchange, so that nothing outlives the call.
+    // This task drives the connection alongside the exchange, so that nothing outlives the call.
     let mut connection = std::pin::pin!(connection);
     let mut exchanged = std::pin::pin!(async move {
         let answer = sender.send_request(request).await.map_err(failed)?;
@@ -280,8 +280,7 @@ async fn speak(
     });
     tokio::select! {
         answer = &mut exchanged => answer,
-        // The exchange still has to take the data that the connection has read. It also reports the connection's
-        // errors.
+        // The exchange still has to consume the data that the connection has read. It also reports connection errors.
         _ = &mut connection => exchanged.await,
     }
 }
@@ -298,13 +297,13 @@ async fn read(
     }
     let content_type = header(header::CONTENT_TYPE).unwrap_or_default();
     let body = collect(answer.into_body(), limit, authority).await;
-    // The status of an error decides. Its body only explains it, if it can be read.
+    // For an error response, the status is sufficient; an unreadable body is ignored.
     let body = if status.is_success() { body? } else { body.unwrap_or_default() };
     Ok(Answer { status: status.as_u16(), content_type, body })
 }
 
 async fn collect(body: Incoming, limit: usize, authority: impl Fn() -> String) -> Result<Bytes, HttpError> {
-    // A body that is announced as too large is refused without reading it.
+    // Reject a body whose declared length is too large without reading it.
     if usize::try_from(body.size_hint().lower()).is_ok_and(|announced| announced <= limit) {
         let collected = Limited::new(body, limit).collect().await;
         return collected.map(|body| body.to_bytes()).map_err(|source| {

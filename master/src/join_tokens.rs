@@ -29,8 +29,8 @@ impl JoinTokens {
         Self { store, security }
     }
 
-    /// A token that only a node of this name can use, once. `None` in a cluster without a cluster key, or when the token
-    /// cannot be recorded now, for example because a master of an earlier version would not know it.
+    /// Creates a single-use token for the node with this name. Returns `None` if the cluster has no cluster key, or if
+    /// the token cannot be recorded now, for example because a master running an earlier version does not support it.
     pub async fn for_node(&self, name: &str, note: &str) -> Option<TokenText> {
         let text = TokenText::generate(Purpose::Join, self.security.cluster_key()?.pin());
         let created_at = self.store.now();

@@ -46,9 +46,9 @@ use crate::{
 
 /// Delay before an operation that needs a quorum is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Delay before addresses that the leader refused are announced again.
+/// Maximum backoff before addresses that the leader rejected are announced again.
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(30);
-/// Limit for starting the tasks of a newly elected leader.
+/// How long a call waits for a newly elected leader to start its tasks.
 const STARTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The services that the API uses on the leader. Each term starts with new services.
@@ -95,18 +95,18 @@ impl LeaderHandle {
     }
 }
 
-/// What a new leader's tasks are started from.
+/// The configuration and dependencies for starting a new leader's tasks.
 #[derive(Debug, Clone)]
 struct LeaderConfig {
     store: Store,
     liveness: LivenessConfig,
-    /// Time between two passes of the autoscaler.
+    /// Interval between autoscaler passes.
     autoscale_period: Duration,
     provider_dir: Option<PathBuf>,
     notifier: Notifier,
     security: Security,
     backups: Backups,
-    /// Where the services are announced to [`LeaderHandle`].
+    /// Publishes the services to [`LeaderHandle`].
     services: watch::Sender<Option<Shared<LeaderServices>>>,
 }
 
@@ -171,14 +171,14 @@ impl RoleKeeper {
         self
     }
 
-    /// Sets how this master makes backups by schedule.
+    /// Sets how this master takes scheduled backups.
     #[must_use]
     pub fn with_backups(mut self, backups: Backups) -> Self {
         self.config.backups = backups;
         self
     }
 
-    /// Sets the time between two passes of the autoscaler.
+    /// Sets the interval between autoscaler passes.
     #[must_use]
     pub const fn with_autoscale_period(mut self, period: Duration) -> Self {
         self.config.autoscale_period = period;
@@ -205,7 +205,7 @@ impl RoleKeeper {
 }
 
 impl Role {
-    /// Switches to the role for `term` (`None`: not the leader). Waits for the end of the tasks of another term first.
+    /// Switches to the role for `term` (`None`: not the leader). First waits for the previous term's tasks to finish.
     async fn follow(self, config: &LeaderConfig, term: Option<u64>) -> Self {
         let kept = match self {
             Self::Leader(leader) if Some(leader.term) != term => {
@@ -238,7 +238,7 @@ impl Leader {
         tracing::info!(term = self.term, "this master is no longer the leader");
         self.services.send_replace(None);
         self.tasks.end().await;
-        // The start of this term may have set them again meanwhile.
+        // This term's startup task may have published the services again in the meantime.
         self.services.send_replace(None);
     }
 }
@@ -274,7 +274,7 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTasks) {
     config.services.send_replace(Some(services));
 }
 
-/// Creates what the API reaches, around the context of the sessions.
+/// Builds the services that the API uses from the session context.
 fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
     let SessionContext { dispatch, receivers, tasks, .. } = &sessions;
     let alerts = Arc::new(LeaderAlerts::new(config.notifier.clone()));
@@ -301,7 +301,8 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
     }
 }
 
-/// Starts the control loops. They end with the leader's term. Those that change what runs rest while a recovery is open.
+/// Starts the control loops, which stop with the leader's term. Loops that change what runs do not start until an open
+/// recovery has finished.
 fn start_controllers(config: &LeaderConfig, services: &Shared<LeaderServices>) {
     let LeaderServices { sessions, measurements, metrics, alerts, .. } = &**services;
     let (store, tasks) = (&config.store, &sessions.tasks);
@@ -350,7 +351,7 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
     tasks.spawn_vital("volume backups", |_| volumes::schedule::run(store.clone(), volumes, volume_tasks));
 }
 
-/// Records that a new cluster with a cluster key has never spoken plain text.
+/// Records that the cluster requires TLS, for a new cluster that has had a cluster key from the start.
 async fn record_tls(config: &LeaderConfig, tasks: &TermTasks) {
     let store = config.store.clone();
     if config.security.accepts_plain() || store.snapshot().access().requires_tls {
@@ -361,7 +362,7 @@ async fn record_tls(config: &LeaderConfig, tasks: &TermTasks) {
     if store.allows(&command) {
         return require_tls(&store, command).await;
     }
-    // A master did not answer when the cluster was formed. The others do not wait for it.
+    // A master was unreachable when the cluster was formed. Wait in the background so that startup is not blocked.
     let running = tasks.clone();
     tasks.spawn(async move {
         let mut changed = store.changed();
@@ -376,7 +377,7 @@ async fn record_tls(config: &LeaderConfig, tasks: &TermTasks) {
 
 async fn require_tls(store: &Store, command: Command) {
     if let Err(error) = store.propose(command).await {
-        // The next leader does it.
+        // The next leader retries.
         tracing::warn!(error = &error as &dyn Error, "cannot record that the cluster requires TLS");
     }
 }
@@ -413,7 +414,7 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
             // A master that waits to be added announces nothing, because that would add it.
             if let Some(known) = members.iter().find(|member| member.name == me.name) {
                 let has_moved = is_listed && known.cluster_address != me.cluster_address;
-                // The API address goes first and alone, because the leader may refuse the cluster address.
+                // Announce the API address first and separately, because the leader may reject the cluster address.
                 let cluster_address = if known.api_address != me.api_address {
                     known.cluster_address.clone()
                 } else if has_moved {

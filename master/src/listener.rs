@@ -31,29 +31,31 @@ use tokio_util::sync::CancellationToken;
 
 use crate::security::{HeldKey, Security};
 
-/// The first byte of a TLS connection. HTTP/2 begins with a `P`.
+/// The first byte of a TLS connection. The HTTP/2 preface starts with `P`.
 const TLS_HANDSHAKE: u8 = 22;
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// Of one client. Thousands of agents can be behind one address, and each handshake takes milliseconds.
+/// Maximum concurrent handshakes per client address. Thousands of agents can share one address, and each handshake
+/// takes milliseconds.
 const HANDSHAKES: usize = 512;
-/// How long masters may go on with connections that a former cluster key opened. They open new ones for new calls.
+/// Grace period for connections between masters that were opened with an old cluster key. New calls use new
+/// connections.
 const FORMER_KEY_ENDS_AFTER: Duration = Duration::from_secs(10);
-/// Connections that wait for the server to take them.
+/// Accepted connections queued for the server.
 const ACCEPTED: usize = 128;
 /// rustls reads 4 KiB at a time, which would be dozens of system calls for a batch of log entries.
 const READ_AHEAD: usize = 64 * 1024;
 /// Delay after an error such as too many open files.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// The connections of one port, which is closed as soon as this is dropped.
+/// The incoming connections of one port. Dropping this closes the port immediately.
 pub struct Incoming {
     links: mpsc::Receiver<Link>,
-    /// Owns the port. As a task of its own it could keep the port open after the master has stopped.
+    /// Owns the listener. A separate task could keep the port open after the master has stopped.
     accepting: BoxFuture<'static, Infallible>,
 }
 
 impl Incoming {
-    /// Accepts connections until one is ready to be served. Cancelling this loses none.
+    /// Accepts connections until one is ready to be served. Cancel-safe.
     pub async fn next(&mut self) -> Link {
         tokio::select! {
             biased;
@@ -66,7 +68,7 @@ impl Incoming {
 /// The remote end of a connection, to the extent that it was authenticated.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// `None` for this master's own socket.
+    /// `None` for this master's local socket.
     pub address: Option<SocketAddr>,
     pub kind: PeerKind,
 }
@@ -74,13 +76,13 @@ pub struct Peer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerKind {
     Plain,
-    /// Encrypted; the client showed this key, or none.
+    /// Encrypted. `key` is the key that the client presented, if any.
     Tls {
         key: Option<Digest>,
     },
     /// Another master, which holds the cluster key.
     Master,
-    /// A process on this machine that may open the master's own socket.
+    /// A local process that is permitted to open the master's socket.
     Socket,
 }
 
@@ -89,11 +91,11 @@ pub enum PeerKind {
 pub struct Link {
     stream: Stream,
     peer: Peer,
-    /// Of a connection between masters.
+    /// Set only for connections between masters.
     key_end: Option<KeyEnd>,
 }
 
-/// Ends a connection some time after its cluster key was replaced.
+/// Closes a connection a grace period after its cluster key was replaced.
 struct KeyEnd {
     end: Pin<Box<dyn Future<Output = ()> + Send>>,
     has_come: bool,
@@ -127,7 +129,7 @@ enum Stream {
     Unix(UnixStream),
 }
 
-/// Counts the unfinished handshakes of each client, so that one cannot keep the others out.
+/// Counts each client's unfinished handshakes, so that one client cannot lock out the others.
 #[derive(Debug, Clone, Default)]
 struct Handshakes(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
@@ -190,7 +192,7 @@ pub fn accept(listener: TcpListener, port: Port, security: Security) -> Incoming
             };
             let (security, accepted, handshakes) = (security.clone(), accepted.clone(), handshakes.clone());
             tokio::spawn(async move {
-                // Dropped at once: the client may try again.
+                // Over the limit: drop the connection immediately. The client may retry.
                 let Some(_turn) = handshakes.begin(address.ip()) else { return };
                 match timeout(HANDSHAKE_WITHIN, shake_hands(stream, address, port, &security)).await {
                     Ok(Ok(link)) => drop(accepted.send(link).await),
@@ -205,7 +207,7 @@ pub fn accept(listener: TcpListener, port: Port, security: Security) -> Incoming
     Incoming { links, accepting }
 }
 
-/// Accepts connections on the master's own socket.
+/// Accepts connections on the master's local socket.
 pub fn accept_local(listener: UnixListener) -> Incoming {
     let (accepted, links) = mpsc::channel(ACCEPTED);
     let accepting = Box::pin(async move {
@@ -242,7 +244,7 @@ async fn shake_hands(
             let link = link(Stream::Tls(Box::new(stream)), PeerKind::Master);
             Ok(Link { key_end: Some(KeyEnd::new(replaced)), ..link })
         }
-        // The API answers such clients with an error that says what to do.
+        // The API responds to plaintext clients with an error that explains what to do.
         (Port::Api, _) => Ok(link(Stream::Tcp(stream), PeerKind::Plain)),
         (Port::Cluster, _) if security.accepts_plain() => Ok(link(Stream::Tcp(stream), PeerKind::Plain)),
         (Port::Cluster, _) => {
@@ -256,17 +258,17 @@ async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     Ok(stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE)
 }
 
-/// The client's first message says which name it asks for, and this decides whether it is asked for a certificate.
+/// The server name (SNI) in the client's first message determines whether a client certificate is requested.
 async fn for_clients(stream: TcpStream, api: &ApiServer) -> io::Result<TlsStream<BufReader<TcpStream>>> {
-    // Every read bypasses a buffer of this size. There can be thousands of clients, and their messages are small.
+    // Every read bypasses a buffer this small. There can be thousands of clients, and their messages are small.
     let stream = BufReader::with_capacity(1, stream);
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let config = api.for_name(start.client_hello().server_name());
     start.into_stream(config).await
 }
 
-/// The name tells which cluster key the other master uses, because there are two while the key is replaced. Returns also
-/// what is cancelled when this key is replaced.
+/// The server name (SNI) identifies the peer's cluster key, because two keys are valid during a rotation. Also returns
+/// a token that is canceled when this key is replaced.
 async fn for_masters(
     stream: TcpStream,
     security: &Security,
@@ -292,7 +294,7 @@ impl AsyncRead for Link {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.key_end.as_mut().is_some_and(|end| end.has_come(context)) {
-            // As if the other side had closed the connection.
+            // Report EOF, as if the peer had closed the connection.
             return Poll::Ready(Ok(()));
         }
         match &mut self.stream {

@@ -96,7 +96,7 @@ impl LoadStore {
     }
 }
 
-/// The newest reports that cover the window, newest first.
+/// The latest reports that cover the window, newest first.
 fn within(reports: &Reports, window: Duration) -> impl Iterator<Item = &Arc<LoadReport>> {
     let mut covered = Duration::ZERO;
     reports.iter().rev().take_while(move |report| {

@@ -21,17 +21,17 @@ use skein_shell::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Under load masters spend much of their time in the allocator, and this one takes less of it.
+/// Under load, masters spend much of their time allocating, and mimalloc reduces that time.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    // Huge pages more than doubled the memory of an idle master, and brought nothing under load. This comes first,
-    // because a page that is already huge stays so. Older kernels cannot switch them off.
+    // Huge pages more than doubled an idle master's memory use, with no benefit under load. Disable them first, because
+    // pages that are already huge stay huge. Older kernels cannot disable them.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let done = match Task::parse(std::env::args_os()) {
         Ok(Task::Run(config)) => {
-            // openraft logs a warning with every heartbeat to a dead peer. The store logs the same once, and all fatal
+            // openraft logs a warning for every heartbeat to a dead peer. The store logs that once, and logs all fatal
             // errors.
             logs::init(config.log_format, "info,openraft=off", None);
             open_files::raise_limit();

@@ -12,7 +12,7 @@ use skein_common::NodeId;
 pub use self::history::{LONGEST_RANGE, MetricHistory};
 use crate::{load::LoadStore, usage::UsageStore};
 
-/// What the leader knows from measurements. All clones share it.
+/// The leader's measurements. All clones share the same data.
 #[derive(Debug, Clone, Default)]
 pub struct Measurements {
     pub usage: Arc<UsageStore>,

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use crate::http_client::{self, Bounds, Call, HttpError};
 
-/// Maximum size of a receiver's answer, which is not used.
+/// Maximum size of a receiver's response body, which is ignored.
 const MAX_ANSWER: usize = 64 * 1024;
 
 /// Why a notification failed.
@@ -65,7 +65,7 @@ impl NotifyError {
     }
 }
 
-/// Sends notifications, within what this master allows.
+/// Sends notifications, subject to this master's restrictions.
 #[derive(Debug, Clone, Default)]
 pub struct Notifier {
     /// Directory of the executables that receivers may run; `None` allows none.

@@ -46,7 +46,7 @@ pub enum ProviderError {
 /// The operations that a pool's controller uses.
 #[tonic::async_trait]
 pub trait Provider: fmt::Debug + Send + Sync {
-    /// Lists the machines there are. The caller fills in `at`.
+    /// Lists the existing machines. The caller fills in `at`.
     async fn list(&self) -> Result<Listing, ProviderError>;
     /// Creates the nodes of the call that do not exist yet, and returns those that could not be created.
     async fn create(&self, call: &Call) -> Failures;
@@ -61,7 +61,7 @@ pub struct ProviderContext {
     pub folder: Option<PathBuf>,
     /// API addresses of the masters, for new nodes.
     pub masters: Vec<String>,
-    /// New nodes of a secured cluster need one each.
+    /// Issues the join token that each new node of a secured cluster needs.
     pub tokens: Option<JoinTokens>,
 }
 
@@ -75,7 +75,7 @@ pub fn of(spec: &PoolSpec, context: &ProviderContext) -> Arc<dyn Provider> {
     }
 }
 
-/// Checks that a text can be the name or the id of a machine.
+/// Checks that a string is a valid machine name or ID.
 fn check_word(what: &str, text: &str) -> Result<(), String> {
     let plain = !text.is_empty()
         && text.len() <= MAX_NAME
@@ -87,7 +87,7 @@ fn check_word(what: &str, text: &str) -> Result<(), String> {
     }
 }
 
-/// Shortens a text that may be long.
+/// Truncates a string that may be long.
 fn cut(text: &str) -> String {
     text.trim().chars().take(300).collect()
 }

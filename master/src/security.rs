@@ -35,31 +35,31 @@ pub use self::{
     key_ring::{HeldKey, KeyRing},
 };
 
-/// Cluster addresses of the masters that this one joins, a line each.
+/// Lists the cluster addresses of the masters that this one joins, one per line.
 pub const MASTERS_FILE: &str = "joins";
-/// Exists when this master accepts no plain text: always, except while a cluster that had no key is being secured.
+/// Exists if this master rejects plaintext connections, which it does except while a cluster is migrating to TLS.
 pub const TLS_ONLY_FILE: &str = "tls-only";
 
-/// Masters make a new certificate for their API this often.
+/// Interval at which a master renews its API certificate.
 const RENEW_EVERY: Duration = Duration::from_hours(24);
-/// Between two looks at the clock: a machine may get the right time only after its master has started.
+/// Interval between clock checks, because a machine's clock may be corrected only after its master has started.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// A client that uses TLS by now disappears from the list after this time.
+/// How long a client stays on the list after its last plaintext call.
 const PLAIN_SINCE: Duration = Duration::from_mins(10);
-/// What the name of a secret is for its encryption. No secret can have this name.
+/// The secret name under which the unlock key is encrypted. It is not a valid name for a real secret.
 const UNLOCK_KEY: &str = "unlock key";
-/// Clients without TLS that are remembered.
+/// Maximum number of plaintext clients that are tracked.
 const PLAIN_CLIENTS: usize = 1000;
 
 /// A call without TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlainCall {
-    /// Its path.
+    /// The gRPC method path.
     pub call: String,
     pub at: Timestamp,
 }
 
-/// Why this master cannot use the keys that the state names.
+/// Why this master cannot use the keys that the state specifies.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyChangeError {
     #[error(
@@ -86,14 +86,14 @@ struct Keys {
     ring: ArcSwap<KeyRing>,
     /// Locked while the ring changes, so that the files match it.
     files: Mutex<KeyFiles>,
-    /// Connections to other masters use the keys of the ring.
+    /// TLS clients for connections to other masters, one for each key in the ring.
     clients: TlsClients,
     api: ArcSwap<ApiServer>,
-    /// Names and addresses in the certificate of the API.
+    /// Hostnames and addresses in the API certificate.
     names: Vec<String>,
-    /// The cluster is being secured: connections without TLS are still accepted, and used for masters without the key.
+    /// The cluster is migrating to TLS: plaintext connections are still accepted, and used for masters without the key.
     accepts_plain: Arc<AtomicBool>,
-    /// The last call without TLS of each client, while they are accepted.
+    /// Each client's last plaintext call, while such calls are accepted.
     plain_clients: Mutex<BTreeMap<IpAddr, PlainCall>>,
 }
 
@@ -116,7 +116,7 @@ impl Security {
         self.0.is_some()
     }
 
-    /// The cluster key; `None` = the cluster has none.
+    /// The cluster key, or `None` if the cluster has none.
     #[must_use]
     pub fn cluster_key(&self) -> Option<Arc<ClusterKey>> {
         self.0.as_ref().map(|keys| keys.ring.load().present.key.clone())
@@ -142,7 +142,7 @@ impl Security {
         sealing::seal(key, UNLOCK_KEY, unlock.to_string().as_bytes())
     }
 
-    /// The unlock key of the masters; `None` = they are not locked.
+    /// The masters' unlock key, or `None` if they are not locked.
     ///
     /// # Errors
     /// It cannot be decrypted.
@@ -152,7 +152,7 @@ impl Security {
         text.and_then(|text| text.parse().ok()).map(Some).ok_or(KeyChangeError::UnlockKey)
     }
 
-    /// The settings of the API port.
+    /// The TLS settings of the API port.
     #[must_use]
     pub fn api(&self) -> Option<Arc<ApiServer>> {
         self.0.as_ref().map(|keys| keys.api.load_full())
@@ -177,7 +177,7 @@ impl Security {
         keys.map_or(Trust::Plain, |keys| Trust::masters(keys.clients.clone(), keys.accepts_plain.clone()))
     }
 
-    /// Like [`Security::trust`], but only masters with the cluster key are reached.
+    /// Like [`Security::trust`], but connects only to masters that have the cluster key.
     #[must_use]
     pub fn trust_with_key(&self) -> Option<Trust> {
         self.0.as_ref().map(|keys| Trust::masters(keys.clients.clone(), Arc::default()))
@@ -214,7 +214,7 @@ impl Security {
         let unlock = self.unlock_key(access)?;
         let ring = keys.ring.load_full();
         let present = &ring.present.key;
-        // A state from a backup may name a former key.
+        // A state restored from a backup may refer to an old key.
         let is_known = |pin| pin == present.pin() || present.former_pins().any(|former| former == pin);
         let Some(pin) = access.cluster_key.filter(|pin| !is_known(*pin)) else {
             return Ok(files.write(&ring, unlock.as_ref())?);
@@ -229,7 +229,7 @@ impl Security {
         Ok(files.write(&new, unlock.as_ref())?)
     }
 
-    /// The operator's file with the cluster key, and the one of this master that will have the next key.
+    /// The paths of the operator-provided key file and of this master's own file, which will contain the next key.
     #[must_use]
     pub fn given_key_file(&self) -> Option<(PathBuf, PathBuf)> {
         let files = self.0.as_ref()?.files.lock().unwrap_or_else(PoisonError::into_inner);
@@ -257,7 +257,7 @@ impl Security {
         }
     }
 
-    /// Notes a call without TLS in a cluster that is being secured.
+    /// Records a plaintext call in a cluster that is migrating to TLS.
     pub fn note_plain(&self, client: IpAddr, call: &str) {
         let Some(keys) = &self.0 else { return };
         let mut clients = keys.plain_clients.lock().unwrap_or_else(PoisonError::into_inner);
@@ -266,7 +266,7 @@ impl Security {
         }
     }
 
-    /// The clients that called without TLS in the last minutes.
+    /// The clients that have recently made plaintext calls.
     #[must_use]
     pub fn plain_clients(&self) -> BTreeMap<IpAddr, PlainCall> {
         let clients =
@@ -303,7 +303,7 @@ impl Security {
     }
 }
 
-/// Memory dumps of a locked master would have its cluster key.
+/// A core dump of a locked master would contain its cluster key.
 pub fn disable_core_dumps() {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         tracing::warn!(error = &error as &dyn std::error::Error, "cannot disable core dumps");

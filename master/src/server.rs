@@ -62,13 +62,13 @@ use crate::{
 /// Timeout for the transfer of leadership when stopping.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Largest request of a user, decompressed.
+/// Maximum decompressed size of a user's request.
 const REQUEST_BYTES: usize = 2 * 1024 * 1024;
 
 /// Limits for a single caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Largest request of a user.
+    /// Maximum size of a user's request.
     pub request_bytes: usize,
     /// Concurrent watches.
     pub watches: usize,
@@ -94,7 +94,7 @@ pub struct MasterConfig {
     pub metrics_address: Option<SocketAddr>,
     /// Directory of the executables that alert receivers may run; `None` allows none.
     pub alert_programs: Option<PathBuf>,
-    /// `host:port` under which others reach the API; `None` means the listen address.
+    /// The `host:port` at which others reach the API; `None` means the listen address.
     pub advertise_api_address: Option<String>,
     /// Names and cluster addresses of all masters of a new cluster, including this one. If empty, this master waits to
     /// be added.
@@ -102,23 +102,23 @@ pub struct MasterConfig {
     pub timing: Timing,
     /// The version that this master advertises to its peers. Tests set it to simulate an earlier version.
     pub version: MasterVersion,
-    /// How long all masters must have run a new version before its functions can be used.
+    /// How long all masters must have run a new version before its features are enabled.
     pub upgrade_delay: Duration,
     pub liveness: LivenessConfig,
-    /// Time between two passes of the autoscaler.
+    /// Interval between autoscaler passes.
     pub autoscale_period: Duration,
     pub limits: Limits,
     /// Directory of the executables that pools may run; `None` allows none.
     pub provider_dir: Option<PathBuf>,
-    /// Where and when backups are taken while this master is the leader; `None` = never.
+    /// Where and when backups are taken while this master is the leader; `None` disables scheduled backups.
     pub backup: Option<BackupPlan>,
     /// Where the cluster key comes from. Without one, nothing is encrypted.
     pub cluster_key: KeySource,
-    /// Joins the cluster of these masters at the first start.
+    /// The cluster to join on first start.
     pub join: Option<Join>,
-    /// Further host names and addresses in the certificate of the API.
+    /// Additional hostnames and addresses for the API certificate.
     pub api_names: Vec<String>,
-    /// This master's own socket, through which root may do everything; `None` = no socket.
+    /// This master's local socket, which gives root full access; `None` disables it.
     pub socket: Option<PathBuf>,
     pub fatal: FatalHandler,
 }
@@ -172,7 +172,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// The exit code of the process: 64 for a wrong configuration, 74 for unusable data, 70 for an internal error,
+    /// The process exit code: 64 for an invalid configuration, 74 for unusable data, 70 for an internal error,
     /// otherwise 1.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
@@ -234,7 +234,7 @@ impl Master {
     /// Binds the ports, so that their numbers are known before the other masters need them.
     ///
     /// # Errors
-    /// When a port is taken.
+    /// When a port is in use.
     pub async fn bind(config: MasterConfig) -> Result<BoundMaster, StartError> {
         let (api, api_address) = listen(config.api_address).await?;
         let (cluster, cluster_address) = listen(config.cluster_address).await?;
@@ -374,7 +374,7 @@ impl BoundMaster {
         (keeper, leader)
     }
 
-    /// The keys of this master, and the cluster addresses of those that it joins.
+    /// Returns this master's keys, and the cluster addresses of the masters that it joins.
     async fn security(&self) -> Result<(Security, Vec<String>), StartError> {
         let config = &self.config;
         let is_new = !joining::has_data(&config.data_dir);
@@ -395,7 +395,7 @@ impl BoundMaster {
         Ok((security, others))
     }
 
-    /// A cluster without a cluster key does not know its callers.
+    /// Without a cluster key, callers cannot be identified, so there is no audit log.
     fn audit(&self, security: &Security) -> Result<Audit, StartError> {
         if !security.has_key() {
             return Ok(Audit::default());
@@ -435,7 +435,8 @@ fn api_routes(api: &Arc<Api>, limits: &Limits, health: HealthServer<impl Health>
         )*};
     }
     serve! {
-        // PlanServices receives all specs of a deployment at once. A single spec has its own limit (`grpc::write`).
+        // `PlanServices` receives all specs of a deployment in one request. Each spec has its own limit
+        // (`grpc::write`).
         ServiceServiceServer up to bytes.max(skein_proto::MAX_MESSAGE_BYTES);
         InstanceServiceServer up to bytes;
         NodeServiceServer up to bytes;
@@ -461,7 +462,8 @@ fn api_routes(api: &Arc<Api>, limits: &Limits, health: HealthServer<impl Health>
     routes
         .with(agents)
         .with(health.accept_compressed(CompressionEncoding::Gzip))
-        // Each version keeps its own copy of the API's description, and most masters are never asked for one.
+        // Built lazily: each version keeps its own copy of the API descriptors, and most masters never serve
+        // reflection.
         .with_lazy(|| Ok(reflection().build_v1()?.accept_compressed(CompressionEncoding::Gzip)))
         .with_lazy(|| Ok(reflection().build_v1alpha()?.accept_compressed(CompressionEncoding::Gzip)))
 }
@@ -586,7 +588,7 @@ impl MasterHandle {
             // finish.
             drain(self.api).await;
             self.stop_cluster.cancel();
-            // This also ends the streams of entries from the leader, which would otherwise last as long as its term.
+            // This also closes the leader's replication streams, which would otherwise stay open for its whole term.
             self.store.shutdown().await;
             drain(self.cluster).await;
         })

@@ -36,7 +36,7 @@ use held_instances::HeldInstances;
 use registry::Registry;
 use session::End;
 
-/// Messages that wait for an agent. A whole set of assignments is one message.
+/// Messages buffered for an agent. A full set of assignments is one message.
 pub const SESSION_QUEUE: usize = 16;
 
 /// What the dispatcher and the sessions share: which agents are connected, and what is sent to them.
@@ -45,13 +45,13 @@ pub struct Dispatch {
     pub registry: Arc<Registry>,
     pub endpoints: Arc<EndpointVersions>,
     pub drains: Arc<DrainProgress>,
-    /// The measuring intervals of agents. Sessions forward changes to them.
+    /// The agents' sampling intervals. Sessions forward changes to the agents.
     pub monitoring: Arc<watch::Sender<Arc<Monitoring>>>,
-    /// What agents hold while a recovery is open.
+    /// The instances that agents have while a recovery is open.
     pub holdings: Arc<HeldInstances>,
 }
 
-/// Where sessions pass on what their agents report.
+/// The destinations to which sessions forward agent reports.
 #[derive(Debug, Clone)]
 pub struct Receivers {
     pub heard: Arc<NodeContacts>,
@@ -60,7 +60,7 @@ pub struct Receivers {
     pub autoscaler: Arc<LeaderAutoscaling>,
 }
 
-/// What every session needs.
+/// The dependencies shared by all sessions.
 #[derive(Debug)]
 pub struct SessionContext {
     pub cluster_id: ClusterId,

@@ -27,15 +27,15 @@ const ELECTION_WAIT: Duration = Duration::from_millis(500);
 /// Retry delay for a limit that frees up only when other callers finish.
 const CONGESTION_WAIT: Duration = Duration::from_secs(2);
 
-/// Maximum size of an error's headers. Clients refuse answers with more than 8 KiB of headers (gRPC's own default,
-/// counted with 32 bytes for each header), and then report RESOURCE_EXHAUSTED instead of the error. The rest is left
+/// Maximum size of an error's headers. Clients reject responses with more than 8 KiB of headers (gRPC's default, with
+/// 32 bytes of overhead per header), and report `RESOURCE_EXHAUSTED` instead of the error. The remainder is reserved
 /// for other headers.
 const MAX_HEADER_BYTES: usize = 7 * 1024;
-/// Maximum length of the message, and of each text in the details.
+/// Maximum length of the message, and of each string in the details.
 const MAX_TEXT_BYTES: usize = 1024;
 /// Maximum length of the message when the details repeat its content field by field.
 const MAX_SUMMARY_BYTES: usize = 512;
-/// Maximum length of a caller's own text when it is returned in `ErrorInfo`.
+/// Maximum length of a caller-supplied string that is echoed in `ErrorInfo`.
 const MAX_METADATA_BYTES: usize = 256;
 /// Maximum number of violations. More do not fit into the headers, however short they are.
 const MAX_VIOLATIONS: usize = 512;
@@ -260,7 +260,7 @@ pub fn too_large(status: &Status) -> Option<CallError> {
     Some(CallError::RequestTooLarge(format!("{before}{rest}")))
 }
 
-/// Shortens a text to at most this many bytes.
+/// Truncates a string to at most `bytes`, at a character boundary.
 fn cut(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
 }
@@ -301,7 +301,7 @@ impl ErrorParts {
         self
     }
 
-    /// Includes as many violations as fit into the headers of an answer, and the number of the omitted ones.
+    /// Includes as many violations as fit into the response headers, and the number that were omitted.
     fn into_status(self, message: &str) -> Status {
         let all = self.violations.len().min(MAX_VIOLATIONS);
         let complete = self.status(message, all);
@@ -335,7 +335,7 @@ impl ErrorParts {
         let longest = if self.violations.is_empty() { MAX_TEXT_BYTES } else { MAX_SUMMARY_BYTES };
         let message = cut(message, longest);
         if self.code == Code::FailedPrecondition {
-            // An error with its own reason uses that reason as the type, too.
+            // An error without a precondition uses its reason as the type.
             let kind = self.precondition.map_or(self.reason, Precondition::name);
             details.set_precondition_failure(vec![PreconditionViolation::new(kind, "", message)]);
         }
@@ -358,7 +358,7 @@ impl ErrorParts {
 /// The size of the headers as clients count it.
 fn header_bytes(status: &Status) -> usize {
     let mut headers = HeaderMap::new();
-    // A status that is not a valid header cannot be sent either; tonic then answers INTERNAL.
+    // A status that is not a valid header cannot be sent either; tonic then responds with INTERNAL.
     let _ = status.add_header(&mut headers);
     headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
 }
@@ -601,7 +601,7 @@ mod tests {
 
     #[test]
     fn an_error_fits_into_headers_whatever_it_says() {
-        // The longest possible texts, made of the characters that take the most room, and many short ones.
+        // Very long strings of the characters that take the most space when encoded, and many short strings.
         for (count, text) in [(10_000, "ü".repeat(1000)), (10_000, "?".to_owned()), (100, "x y".repeat(20))]
         {
             let mut found = Violations::default();

@@ -16,7 +16,7 @@ use skein_common::{
 use skein_master_state::ClusterState;
 use skein_proto::v1;
 
-/// A sample that is this much older than the newest one of its node belongs to an instance that has ended.
+/// A sample this much older than its node's latest sample belongs to an instance that has exited.
 const KEEP: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]

@@ -43,7 +43,7 @@ pub use self::{
 use crate::security::Security;
 pub use crate::status::VolumeError;
 
-/// Longest text of an error that is recorded.
+/// Maximum length of a recorded error message.
 const MAX_REASON: usize = 1024;
 
 /// One replica of a service.
@@ -51,7 +51,7 @@ const MAX_REASON: usize = 1024;
 pub struct Replica {
     pub service: Arc<Service>,
     pub slot: Slot,
-    /// `db.1`
+    /// The display name, such as `db.1`.
     pub name: String,
 }
 
@@ -65,7 +65,7 @@ impl Replica {
         (self.service.id, self.slot)
     }
 
-    /// How backups name it; 0 for a global service.
+    /// The slot number that identifies it in backups; 0 for a global service.
     #[must_use]
     pub const fn number(&self) -> u32 {
         match self.slot {
@@ -105,21 +105,21 @@ impl Replica {
     }
 }
 
-/// The leader's work with volumes.
+/// The leader's volume operations.
 #[derive(Debug)]
 pub struct LeaderVolumes {
     store: Store,
     security: Security,
     pub streams: Arc<VolumeStreams>,
-    /// Replicas whose volumes are being saved or written, each with the node that does it.
+    /// Replicas whose volumes are being backed up or restored, each with the node that runs the task.
     busy: Mutex<BTreeMap<(ServiceId, Slot), Option<NodeId>>>,
-    /// Shared by tasks that use the repository. Deleting old data needs it alone.
+    /// Tasks that use the repository take a read lock. Pruning needs exclusive access.
     repository: RwLock<()>,
-    /// When old backups of a service were last deleted. `None` = only what copies have left.
+    /// When each service's backups were last pruned. The key `None` stands for pruning only the leftovers of copies.
     pruned: Mutex<BTreeMap<Option<ServiceId>, Instant>>,
 }
 
-/// The exclusive right to work with the volumes of a replica, until it is dropped.
+/// An exclusive lock on a replica's volumes, released on drop.
 #[derive(Debug)]
 struct Turn<'a> {
     volumes: &'a LeaderVolumes,
@@ -139,7 +139,7 @@ impl LeaderVolumes {
         Self { store, security, streams, busy, repository, pruned }
     }
 
-    /// `node`: the one that works with the volumes.
+    /// `node` is the node that runs the task.
     fn turn(&self, replica: &Replica, node: Option<NodeId>) -> Result<Turn<'_>, VolumeError> {
         match self.busy.lock().unwrap_or_else(PoisonError::into_inner).entry(replica.key()) {
             Entry::Occupied(_) => Err(VolumeError::Busy { name: replica.name.clone() }),
@@ -150,7 +150,7 @@ impl LeaderVolumes {
         }
     }
 
-    /// Replicas whose volumes are being saved or written, each with the node that does it.
+    /// Replicas whose volumes are being backed up or restored, each with the node that runs the task.
     #[must_use]
     pub fn busy(&self) -> BTreeMap<(ServiceId, Slot), Option<NodeId>> {
         self.busy.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -163,13 +163,13 @@ impl LeaderVolumes {
         let recorded = self.store.propose(command).await;
         let recorded = recorded.map_err(|error| VolumeError::NotRecorded(error.to_string()))?;
         recorded.outcome.map_err(|refused| VolumeError::NotRecorded(refused.to_string()))?;
-        // What is decided next has to see it.
+        // Wait until the change is applied locally, so that the next decision sees it.
         let mut changed = self.store.changed();
         let _is_closing = changed.wait_for(|applied| *applied >= recorded.revision).await.is_err();
         Ok(())
     }
 
-    /// Waits until the state is as wanted. Returns whether that happened in time.
+    /// Waits until the state satisfies `is_so`. Returns `false` on timeout.
     async fn wait(&self, within: Duration, is_so: impl Fn(&ClusterState) -> bool + Send) -> bool {
         timeout(within, self.until(is_so)).await.is_ok()
     }
@@ -183,10 +183,10 @@ impl LeaderVolumes {
         }
     }
 
-    /// Whether backups can be made at all.
+    /// Checks that a backup repository is configured.
     ///
     /// # Errors
-    /// What is missing.
+    /// Describes the missing setting or secret.
     pub fn check(&self) -> Result<(), VolumeError> {
         repository::repository(&self.store.snapshot(), &self.security).map(drop)
     }
@@ -216,7 +216,7 @@ impl LeaderVolumes {
         self.forget_copies(node, &name, former).await
     }
 
-    /// Lets replicas run on the node again when nothing is left of their former copies there.
+    /// Lets replicas run on the node again once their stale copies there have been completely deleted.
     async fn forget_copies(
         &self,
         node: NodeId,
@@ -238,12 +238,12 @@ impl LeaderVolumes {
     }
 }
 
-/// The id of an instance for an agent; empty if there is none.
+/// Formats an instance ID for an agent; empty if there is none.
 fn id_text(instance: Option<InstanceId>) -> String {
     instance.map(|id| id.to_string()).unwrap_or_default()
 }
 
-/// Cuts a text that goes into the log.
+/// Truncates a string that is written to the Raft log.
 fn shortened(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_REASON)].to_owned()
 }

@@ -8,7 +8,7 @@ use tonic::{Status, Streaming};
 use super::{AgentStreams, OPENED_WITHIN};
 use crate::status::CallError;
 
-/// Messages buffered in each direction; a message has some ten KiB.
+/// Messages buffered in each direction; a message is tens of KiB in size.
 pub const QUEUE: usize = 4;
 
 pub type Order = Result<v1::ServeExecResponse, Status>;

@@ -29,7 +29,7 @@ impl LogStreams {
         tokio::select! {
             biased;
             () = self.tasks.stopped() => Err(CallError::Stopping),
-            // The agent's stream ends with the call, even if it has more to send.
+            // The agent's stream closes with the call, even if the agent has more to send.
             end = ended => end.unwrap_or(Ok(())),
         }
     }

@@ -24,21 +24,21 @@ pub use self::{
 use super::stored::{StoredBackup, newest_first};
 use crate::http_client::{self, Answer, Bounds, Call};
 
-/// How long a signed request can be used. Servers accept clocks that differ by this.
+/// Lifetime of a signed request. Servers tolerate this much clock skew.
 const VALID_FOR: Duration = Duration::from_mins(15);
-/// Time for a call that moves no data.
+/// Timeout for a request that transfers no data.
 const LATENCY: Duration = Duration::from_secs(20);
-/// A transfer with fewer bytes per second is given up.
+/// Minimum throughput in bytes per second; a slower transfer times out.
 const SLOWEST: u64 = 128 * 1024;
-/// Pauses before a failed call is repeated.
+/// Delays before each retry of a failed request.
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
-/// The first bytes of a backup, which contain its header: room for about 100 masters.
+/// Length of the leading bytes of a backup that contain its header; enough for about 100 masters.
 const HEADER_BYTES: u64 = 16 * 1024;
-/// Headers that are read at the same time.
+/// Maximum number of headers that are read concurrently.
 const HEADERS_AT_ONCE: usize = 16;
-/// One page of a list has up to 1,000 names of up to 1,024 bytes.
+/// One page of a listing has up to 1,000 keys of up to 1,024 bytes each.
 const PAGE_BYTES: u64 = 8 * 1024 * 1024;
-/// Pages of a list that are read. A server that repeats one would otherwise be asked for ever.
+/// Maximum number of pages in a listing. Otherwise a server that repeats a page would be queried forever.
 const MOST_PAGES: usize = 100;
 
 /// A prefix in a bucket, written as `s3://BUCKET/PREFIX`.
@@ -46,7 +46,7 @@ const MOST_PAGES: usize = 100;
 pub struct BucketFolder {
     bucket: Bucket,
     credentials: Credentials,
-    /// What the names of its files begin with in the bucket: the folder with a `/`, or nothing.
+    /// The key prefix of its files: either empty or ending in `/`.
     prefix: String,
     pauses: Vec<Duration>,
 }
@@ -68,7 +68,7 @@ struct Object {
 }
 
 impl Page {
-    /// `None` if this is something else, such as the page of a web server.
+    /// Returns `None` if the body is not a listing, for example an HTML page from a web server.
     fn read(body: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(body).ok().filter(|text| text.contains("<ListBucketResult"))?;
         quick_xml::de::from_str(text).ok()
@@ -86,7 +86,7 @@ impl BucketFolder {
     /// `url`: `s3://BUCKET/PREFIX`.
     ///
     /// # Errors
-    /// Lists what is wrong with the settings, each with its name.
+    /// Lists the invalid settings by name.
     pub fn new(url: &str, settings: &BucketSettings) -> Result<Self, Vec<String>> {
         let environment = |name: &str| std::env::var(name).ok();
         let settings::Checked { bucket, credentials, prefix } = settings::check(url, settings, environment)?;
@@ -105,14 +105,14 @@ impl BucketFolder {
     /// # Errors
     /// When the bucket does not respond as expected.
     pub async fn list(&self) -> Result<Vec<StoredBackup>, BucketError> {
-        // The object that stands for the folder itself is empty.
+        // Skip the empty object that represents the directory itself.
         let objects = self.objects().await?.into_iter().filter(|(_, bytes)| *bytes > 0);
         let reading: Vec<_> = objects.map(|(file, bytes)| self.read_header(file, bytes)).collect();
         let found = stream::iter(reading).buffered(HEADERS_AT_ONCE).try_collect::<Vec<_>>().await?;
         Ok(newest_first(found.into_iter().flatten().collect()))
     }
 
-    /// `None` if the object is no backup, or has just been deleted.
+    /// Returns `None` if the object is not a backup, or has just been deleted.
     async fn read_header(&self, file: String, bytes: u64) -> Result<Option<StoredBackup>, BucketError> {
         let range = format!("bytes=0-{}", bytes.min(HEADER_BYTES) - 1);
         let beginning = self.call(|| self.get(&file, HEADER_BYTES).with_header("range", &range)).await;
@@ -126,7 +126,7 @@ impl BucketFolder {
         }
     }
 
-    /// Returns the files of the folder with their sizes, without those of folders in it.
+    /// Returns the names and sizes of the files directly under the prefix, excluding nested prefixes.
     async fn objects(&self) -> Result<Vec<(String, u64)>, BucketError> {
         let (mut found, mut next) = (Vec::new(), None);
         for _ in 0..MOST_PAGES {
@@ -163,7 +163,7 @@ impl BucketFolder {
         Ok(self.call(|| self.get(file, bytes)).await?.body)
     }
 
-    /// Writes a file. It is there in full or not at all.
+    /// Writes a file atomically.
     pub(super) async fn write(&self, file: &str, content: Bytes) -> Result<(), BucketError> {
         let (name, bounds) = (self.name(file), bounds(content.len() as u64));
         let put = || {
@@ -193,7 +193,7 @@ impl BucketFolder {
         Call::get(url).with_bounds(bounds(bytes))
     }
 
-    /// A list is a GET of the bucket itself.
+    /// A list request is a GET on the bucket itself.
     fn list_call(&self, next: Option<&str>) -> Call {
         let mut list = self.bucket.get_object(Some(&self.credentials), "");
         let query = list.query_mut();
@@ -206,11 +206,11 @@ impl BucketFolder {
         Call::get(list.sign(VALID_FOR)).with_bounds(bounds(PAGE_BYTES))
     }
 
-    /// Sends a request, and repeats it after a pause while that may help. `request` signs it anew each time.
+    /// Sends a request, and retries transient failures after a delay. `request` signs each attempt again.
     async fn call(&self, request: impl Fn() -> Call) -> Result<Answer, BucketError> {
         let mut pauses = self.pauses.iter();
         loop {
-            // Boxed, because many headers are read at the same time and the future of a call is large.
+            // Boxed, because this future is large and many headers are read concurrently.
             let error = match Box::pin(http_client::ask(request())).await {
                 Ok(answer) if answer.is_success() => return Ok(answer),
                 Ok(answer) => BucketError::refused(self, &answer),
@@ -224,7 +224,7 @@ impl BucketFolder {
     }
 }
 
-/// The limits of a call that moves up to this many bytes. An error message always fits.
+/// The limits for a request that transfers up to `bytes`. The body limit always fits an error message.
 fn bounds(bytes: u64) -> Bounds {
     let within = LATENCY + Duration::from_secs(bytes / SLOWEST);
     Bounds { within, body_bytes: usize::try_from(bytes.max(HEADER_BYTES)).unwrap_or(usize::MAX) }

@@ -30,7 +30,7 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<StoredBackup>> {
         let (path, file) = entry.map(|entry| (entry.path(), entry.file_name()))?;
         let metadata = match fs::metadata(&path) {
             Ok(metadata) if metadata.is_file() => metadata,
-            // A folder, a device, or a file that has just been deleted.
+            // A directory, a device, or a file that has just been deleted.
             _ => continue,
         };
         let is_incomplete = path.extension().is_some_and(|extension| extension == INCOMPLETE);
@@ -51,7 +51,7 @@ pub(super) fn delete_expired(folder: &Path, cluster: Option<ClusterId>) -> io::R
     Ok(())
 }
 
-/// A backup that has not got its name yet. It is deleted unless it gets one.
+/// A backup under a temporary name. The file is deleted on drop unless `finish` has renamed it.
 pub(super) struct Partial {
     path: PathBuf,
 }
@@ -64,7 +64,8 @@ impl Partial {
         state: &ClusterState,
     ) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        // One name for each master: the next backup replaces what a crash left behind. Several clusters may share the folder.
+        // Each master has a fixed name, so its next backup overwrites any file left by a crash. The name includes the
+        // cluster, because several clusters may share the directory.
         let cluster = header.cluster.map(|id| id.to_string()).unwrap_or_default();
         let path = folder.join(format!("skein-{cluster}-{}.{INCOMPLETE}", header.master));
         let options = File::options().create(true).truncate(true).write(true).mode(0o600).clone();
@@ -75,7 +76,7 @@ impl Partial {
         Ok(partial)
     }
 
-    /// Reads the file back, and returns how many rules its state violates.
+    /// Reads the file back, and returns the number of invariants that its state violates.
     pub(super) fn verify(&self, key: Option<&ClusterKey>) -> Result<usize, BackupError> {
         verify(File::open(&self.path)?, key)
     }
@@ -125,14 +126,14 @@ mod tests {
         let by_hand = save(&folder, &header(1, 1, false));
         fs::write(folder.join("skein-notes.backup"), "not a backup").unwrap();
         let mut own: Vec<String> = (2..42).map(|day| save(&folder, &header(1, day, true))).collect();
-        // The name says nothing.
+        // The file name is irrelevant.
         fs::rename(folder.join(&own[0]), folder.join("renamed")).unwrap();
         delete_expired(&folder, Some(ClusterId::from_random(1))).unwrap();
         own.reverse();
         let kept: Vec<String> = list(&folder).unwrap().into_iter().map(|one| one.file).collect();
         assert_eq!(kept[..7], own[..7]);
         assert_eq!(kept[kept.len() - 2..], [by_hand, other]);
-        // Seven days, two Sundays before them, and the two others.
+        // Seven daily backups, two earlier Sundays, the manual backup and the other cluster's backup.
         assert_eq!(kept.len(), 7 + 2 + 2);
         assert!(folder.join("skein-notes.backup").exists());
         assert!(!folder.join("renamed").exists());

@@ -90,7 +90,7 @@ pub struct Restored {
     pub others: Vec<MemberNode>,
     pub revision: Revision,
     pub created_at: Timestamp,
-    /// Where the old data is, if there was any.
+    /// Where the old data was moved, if there was any.
     pub kept: Option<PathBuf>,
     /// Number of invariants that the state violates. The masters were already running with these violations.
     pub broken: usize,
@@ -137,7 +137,7 @@ impl fmt::Display for Restored {
 pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, RestoreError>> {
     Box::pin(async move {
         let folder = data_folder(&options.data_dir)?;
-        // Nothing else may use the folder until the end.
+        // Nothing else may use the directory until the restore has finished.
         let _lock = lock(&folder)?;
         let own_key = folder.join(CLUSTER_KEY);
         let key_file =
@@ -150,7 +150,7 @@ pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, Resto
 
         let masters = header.masters.into_iter().map(member).collect();
         let (identity, me, others) = choose(options, &folder, masters)?;
-        // Agents run containers that the backup does not know.
+        // Agents may be running containers that are not in the backup.
         let first = CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: header.created_at });
         let master = LoneMaster {
             identity: &identity,
@@ -164,7 +164,7 @@ pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, Resto
             if let Some(key) = &key {
                 key.save(&new.join(CLUSTER_KEY)).map_err(io::Error::other)?;
             }
-            // Damaged data is a reason to restore, so what cannot be read is no obstacle.
+            // Corrupt data is a reason to restore, so unreadable files must not fail the restore.
             if folder.exists()
                 && let Err(error) = copy_other_files(&folder, new)
             {
@@ -239,7 +239,7 @@ fn choose(
     folder: &Path,
     masters: Vec<MemberNode>,
 ) -> Result<(Identity, MemberNode, Vec<MemberNode>), RestoreError> {
-    // Damaged data is a reason to restore, so a damaged identity is no obstacle.
+    // Corrupt data is a reason to restore, so a corrupt identity must not fail the restore.
     let known = Identity::existing(folder).ok().flatten();
     let known = known.filter(|known| options.name.as_deref().is_none_or(|name| name == known.name()));
     let first = || masters.first().map(|master| master.name.clone()).unwrap_or_default();

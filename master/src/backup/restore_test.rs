@@ -22,21 +22,21 @@ use super::{
 };
 use crate::security::Security;
 
-/// Time between two tests.
+/// Interval between restore tests.
 const EVERY: Duration = Duration::from_hours(7 * 24);
 /// Delay after a failed test.
 const AGAIN_AFTER: Duration = Duration::from_hours(1);
 
-/// The result of a test.
+/// The result of a restore test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreTest {
     pub ended_at: Timestamp,
-    /// Why the newest backup cannot be restored; `None` = it can.
+    /// Why the latest backup cannot be restored; `None` if the test passed.
     pub problem: Option<String>,
 }
 
 impl RestoreTest {
-    /// When the newest backup is tested again.
+    /// When the next test is due.
     pub(super) fn next(&self) -> Timestamp {
         self.ended_at + if self.problem.is_none() { EVERY } else { AGAIN_AFTER }
     }
@@ -46,7 +46,7 @@ impl RestoreTest {
     }
 }
 
-/// Why the newest backup cannot be restored.
+/// Why the latest backup cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreTestError {
     #[error(transparent)]
@@ -61,7 +61,7 @@ pub enum RestoreTestError {
     Planner { file: String, source: io::Error },
 }
 
-/// Reads the newest backup of this cluster, and lets the planner work with its state.
+/// Reads this cluster's latest backup, and runs the planner on its state.
 pub(super) async fn run(
     target: &BackupTarget,
     cluster: Option<ClusterId>,
@@ -76,7 +76,7 @@ pub(super) async fn run(
     let (name, security) = (file.clone(), security.clone());
     let restored =
         spawn_blocking(move || restore(name, &content, security.cluster_key().as_deref(), now)).await;
-    // The task only fails when the planner panics. The leader must go on.
+    // The task fails only if the planner panics, and the leader must keep running.
     restored.unwrap_or_else(|error| Err(RestoreTestError::Planner { file, source: error.into() }))
 }
 

@@ -20,7 +20,7 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Whether it was made by schedule, of this cluster.
+    /// Whether this is a scheduled backup of `cluster`.
     #[must_use]
     pub fn is_scheduled_for(&self, cluster: Option<ClusterId>) -> bool {
         self.header.scheduled && self.header.cluster == cluster
@@ -40,7 +40,7 @@ pub(super) fn expired(mut stored: Vec<StoredBackup>, cluster: Option<ClusterId>)
     stored
 }
 
-/// Reads a whole backup, and returns how many rules its state violates.
+/// Reads a whole backup, and returns the number of invariants that its state violates.
 pub(super) fn verify(input: impl Read + Seek, key: Option<&ClusterKey>) -> Result<usize, BackupError> {
     let (_, state) = file::read(input, key)?;
     Ok(invariant::check(&state).len())

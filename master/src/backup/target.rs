@@ -15,14 +15,14 @@ use super::{
     stored::StoredBackup,
 };
 
-/// A place for backups.
+/// A storage location for backups.
 #[derive(Debug, Clone)]
 pub enum BackupTarget {
     Folder(PathBuf),
     Bucket(Arc<BucketFolder>),
 }
 
-/// Why the backups in a place cannot be read.
+/// Why the backups in a location cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("cannot read {}", folder.display())]
@@ -53,10 +53,10 @@ impl fmt::Display for BackupTarget {
 }
 
 impl BackupTarget {
-    /// Returns the place that the setting `backup-dir` names.
+    /// Returns the location that the `backup-dir` setting specifies.
     ///
     /// # Errors
-    /// Lists what is wrong with the settings, each with its name.
+    /// Lists the invalid settings by name.
     pub fn of_setting(path: &Path, bucket: &BucketSettings) -> Result<Self, Vec<String>> {
         if let Some(url) = bucket_url(path) {
             return BucketFolder::new(url, bucket).map(Self::from);
@@ -96,7 +96,7 @@ impl BackupTarget {
         }
     }
 
-    /// Reads a whole backup, without looking into it.
+    /// Reads a whole backup without parsing it.
     pub(super) async fn read(&self, backup: &StoredBackup) -> Result<Bytes, ReadError> {
         match self {
             Self::Folder(folder) => {
@@ -108,7 +108,7 @@ impl BackupTarget {
     }
 }
 
-/// Reads from a disk, which may be slow or in a network.
+/// Runs `read` on a blocking thread, because the disk may be slow or network-mounted.
 async fn aside<T: Send + 'static>(
     folder: &Path,
     read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,

@@ -39,14 +39,14 @@ use crate::{
     term_tasks::TermTasks,
 };
 
-/// Time between two checks for notifications that are due.
+/// Interval between checks for due notifications.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of notifications in flight.
 const MOST_AT_ONCE: usize = 32;
-/// Backoff of a group whose notification failed: it starts with the first value and doubles up to the second.
+/// Exponential backoff for a group whose notification failed, from `RETRY_FIRST` to `RETRY_MOST`.
 const RETRY_FIRST: Duration = Duration::from_secs(2);
 const RETRY_MOST: Duration = Duration::from_mins(2);
-/// Silences are kept this long after their end.
+/// How long expired silences are retained.
 const KEEP_SILENCES: Duration = Duration::from_hours(24 * 5);
 
 /// What the leader knows about alerting in addition to the replicated state.
@@ -91,13 +91,13 @@ struct Alarms {
     /// Shared with the API.
     shared: Arc<LeaderAlerts>,
     tasks: TermTasks,
-    /// The rules, compiled from the configuration of that revision.
+    /// The compiled rules, with the configuration revision that they were compiled from.
     rules: Option<(Revision, Arc<RuleSet>)>,
     /// Groups whose notification is in flight, or whose result is not in the log yet.
     under_way: BTreeSet<GroupKey>,
     /// Results that are not in the log yet.
     unlogged: Vec<Sent>,
-    /// Repeats to Alertmanager, which are sent more often than they are logged.
+    /// When each group was last resent to Alertmanager. Resends are more frequent than their log entries.
     repeated: BTreeMap<GroupKey, Timestamp>,
     retries: BTreeMap<GroupKey, Retry>,
     went: mpsc::Sender<Went>,
@@ -133,7 +133,7 @@ async fn watch(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAler
             biased;
             Some(one) = went.recv() => {
                 alarms.note(one);
-                // Put all results that have arrived meanwhile into the same command.
+                // Batch all results that are already waiting into the same command.
                 while let Ok(one) = went.try_recv() {
                     alarms.note(one);
                 }
@@ -174,11 +174,11 @@ impl Alarms {
         let rules = self.rules(&alerts);
         let history = self.history.clone();
         let warmth = Warmth { recording_since: now - history.recording_for() };
-        // This takes some milliseconds with many series, so it runs on a blocking thread.
+        // This takes several milliseconds with many series, so it runs on a blocking thread.
         let judgement =
             blocking::run(move || alerting::judge(&alerts, &rules, &*history.lock(), now, warmth)).await;
         self.note_problems(judgement.problems);
-        // Annotations may be long, and a large outage starts thousands of alerts at once.
+        // Split by size: annotations may be long, and a large outage fires thousands of alerts together.
         let weight = |step: &AlertStep| rmp_serde::to_vec_named(step).map_or(0, |bytes| bytes.len());
         for steps in by_size(judgement.steps, MAX_COMMAND_BYTES / 4, weight) {
             self.propose(AlertPass { steps, ..AlertPass::default() }).await;
@@ -295,7 +295,8 @@ impl Alarms {
         tally.problem = problem;
     }
 
-    /// Proposes the pass as one command, together with new results, unless it is empty. Returns whether the log has it.
+    /// Proposes the pass and any new results as one command, unless it is empty. Returns `false` if the command was not
+    /// committed.
     async fn propose(&mut self, mut pass: AlertPass) -> bool {
         pass.sent.extend(self.unlogged.iter().cloned());
         pass.drop_silences = stale_silences(&self.alerts(), self.store.now());

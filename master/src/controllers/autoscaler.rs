@@ -29,13 +29,13 @@ use tokio_util::sync::CancellationToken;
 use super::sources::{Key, NoNumber};
 use crate::{blocking, usage::UsageStore};
 
-/// Default time between two passes.
+/// Default interval between passes.
 pub const DEFAULT_PERIOD: Duration = Duration::from_secs(5);
-/// Minimum time between two passes, also when a pass is requested.
+/// Minimum interval between passes, even when a pass is requested.
 const SHORTEST: Duration = Duration::from_millis(200);
 /// Maximum number of reports that wait for a pass: more than all nodes send in a period.
 const MAX_REPORTS: usize = 100_000;
-/// Maximum number of decisions in one command; each takes some thousand bytes.
+/// Maximum number of decisions in one command; each takes a few kilobytes.
 const DECISIONS: usize = 1_000;
 /// Maximum number of forecasters that are rebuilt between two passes.
 const REFITS: usize = 8;
@@ -86,7 +86,7 @@ impl LeaderAutoscaling {
         *self.failures.lock().unwrap_or_else(PoisonError::into_inner) = failures;
     }
 
-    /// The external metrics of a service that cannot be read, by the name of their target, with the reason.
+    /// The service's unreadable external metrics, as pairs of target name and reason.
     #[must_use]
     pub fn failures(&self, service: ServiceId) -> Vec<(String, NoNumber)> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
@@ -123,7 +123,7 @@ async fn watch(store: Store, usage: Arc<UsageStore>, autoscaling: Arc<LeaderAuto
             () = autoscaling.poked.notified() => {}
         }
         let began = Instant::now();
-        // The alert ClockSet reports it.
+        // The `ClockSet` alert reports this.
         if beginning.clock_set().is_some() {
             tracing::warn!("the clock was changed; the autoscaler resets its windows");
             beginning = Beginning::now();
@@ -166,7 +166,7 @@ async fn pass(
         let recorded = keeper.foresee(&state, &sight);
         let refits = keeper.refits(&state, node_pools::start_time(&state), now);
         drop(keeper);
-        // Each takes milliseconds, and the lock is free meanwhile.
+        // Each refit takes milliseconds, so it runs without the lock.
         for refit in refits.iter().take(REFITS) {
             let built = refit.run();
             autoscaling.keeper().install(refit, built);

@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backup::{BackupPlan, Backups};
 
-/// The clock may be set while this task waits.
+/// Maximum sleep between checks, because the system clock may jump while this task waits.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
-/// Delay before a failed backup is tried again.
+/// Delay before a failed backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(10);
 
 /// Runs until `stop`.

@@ -20,7 +20,7 @@ use skein_master_state::{Command, CommandKind, command::Actor};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// Time between two checks, and so the longest delay until a silent node is declared down.
+/// Interval between checks, and thus the maximum extra delay before an unresponsive node is marked as down.
 const JUDGE_EVERY: Duration = Duration::from_millis(500);
 
 /// The time of each node's last message, collected until the next check. There is one entry per node.
@@ -28,9 +28,10 @@ const JUDGE_EVERY: Duration = Duration::from_millis(500);
 pub struct NodeContacts {
     started: Instant,
     nodes: Mutex<HashMap<NodeId, Duration>>,
-    /// Nodes whose container engine does not answer, as their agents report.
+    /// Nodes whose agents report an unresponsive container engine.
     silent_engines: Mutex<BTreeSet<NodeId>>,
-    /// Nodes that the brake holds, as of the last check.
+    /// Unresponsive nodes whose instances are not replaced because too many nodes failed together, as of the last
+    /// check.
     held: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -62,7 +63,7 @@ impl NodeContacts {
         self.silent_engines.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
     }
 
-    /// Nodes that the brake holds.
+    /// Unresponsive nodes whose instances are not replaced because too many nodes failed together.
     #[must_use]
     pub fn held(&self) -> BTreeSet<NodeId> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner).clone()

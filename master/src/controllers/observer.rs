@@ -15,9 +15,9 @@ use skein_master_state::{
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Messages that wait for the observer. When the queue is full, the session waits, and with it its agent.
+/// Capacity of the observer's queue. A full queue applies backpressure to the sessions and their agents.
 const QUEUE: usize = 1024;
-/// Maximum number of reports in one command. A report has some hundred bytes ...
+/// Maximum number of reports in one command. A report is a few hundred bytes ...
 const MAX_REPORTS: usize = 4096;
 /// ... unless it contains a long error message, so the size is limited as well.
 const MAX_BYTES: usize = MAX_COMMAND_BYTES / 4;
@@ -99,7 +99,7 @@ fn weight(report: &Report) -> usize {
         }
 }
 
-/// Whether the report adds something to the state. After a change of leader agents repeat all their reports.
+/// Whether the report would change the state. After a leader change, agents resend all their reports.
 fn is_news(state: &ClusterState, report: &Report) -> bool {
     state.instance(report.instance).is_some_and(|instance| match &report.news {
         _ if instance.node != Some(report.node) => false,

@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{blocking, measurements::Measurements};
 
-/// Time between two full passes.
+/// Interval between full passes.
 const FULL_PASS_EVERY: Duration = Duration::from_secs(30);
 /// Delay after a plan that was not committed.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Shortest time between two passes that find nothing to do. Changes that arrive meanwhile share the next pass.
+/// Minimum interval between passes that find nothing to do. Changes that arrive in between share the next pass.
 const QUIET_PAUSE: Duration = Duration::from_millis(10);
 
 /// The leader's planner.
@@ -62,7 +62,7 @@ impl Planner {
 
     async fn follow(&mut self) {
         loop {
-            // Changes before the start of the feed are unknown, so begin with a full pass.
+            // Changes from before the feed started are unknown, so start with a full pass.
             self.dirty = Scope::All;
             let Ok(mut feed) = self.store.feed(self.store.snapshot().revision()) else { continue };
             loop {
@@ -84,7 +84,7 @@ impl Planner {
                 () = sleep_until(self.wake_at) => self.dirty = Scope::All,
             }
         }
-        // A feed returns only so many at once.
+        // The feed returns a limited number of batches per call, so drain it.
         while let Some(batches) = feed.next().now_or_never() {
             self.mark(&batches?);
         }

@@ -37,11 +37,11 @@ use crate::{
     provider::{self, Provider, ProviderContext},
 };
 
-/// Time between two passes over all pools.
+/// Interval between passes over all pools.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Time between two lists of an idle pool.
+/// Interval between listings of an idle pool.
 const LIST_EVERY: Duration = Duration::from_secs(5);
-/// Time between two lists while machines are being created or deleted.
+/// Interval between listings while machines are being created or deleted.
 const LIST_OFTEN: Duration = Duration::from_secs(1);
 /// Maximum number of rounds in one pass, because a step may require further steps.
 const MOST_ROUNDS: usize = 8;
@@ -105,10 +105,10 @@ pub struct Pools {
     tokens: JoinTokens,
     keeper: PoolController,
     listings: Listings,
-    /// The provider of each pool, created from its present spec.
+    /// The provider of each pool, created from its current spec.
     providers: BTreeMap<PoolId, ProviderClient>,
     busy: BTreeSet<PoolId>,
-    /// Pools whose provider was just called, so that a new list is due at once.
+    /// Pools whose provider was just called or reconfigured, so a new listing is due immediately.
     eager: BTreeSet<PoolId>,
     tracker: TaskTracker,
     sender: mpsc::UnboundedSender<Ended>,
@@ -238,7 +238,7 @@ impl Pools {
             let moving = pool.nodes.values().any(|node| node.phase != skein_common::pool::PoolPhase::Joined);
             let every = if moving { LIST_OFTEN } else { LIST_EVERY };
             let is_old = self.listings.get(&pool.id).is_none_or(|listing| now.since(listing.at) >= every);
-            // The newest step is later than the list, so a new list is needed before anything else is done.
+            // If the latest step is newer than the listing, a new listing is needed before any further action.
             let newest = pool.nodes.values().map(|node| node.phase_at).max();
             let is_behind = self.listings.get(&pool.id).is_some_and(|listing| newest > Some(listing.at));
             let is_due = is_old || is_behind || self.eager.contains(&pool.id);
@@ -247,7 +247,7 @@ impl Pools {
             }
             let Some(ProviderClient { provider, .. }) = self.providers.get(&pool.id) else { continue };
             let (provider, sender, id) = (provider.clone(), self.sender.clone(), pool.id);
-            // Date the list after every decision in this state.
+            // Timestamp the listing later than every decision in this state.
             let at = now.max(state.time() + Duration::from_millis(1));
             self.eager.remove(&id);
             self.spawn(id, stop, async move {
@@ -302,7 +302,7 @@ impl Pools {
                 return;
             }
             Ended::List { pool, result: Err(error), .. } => {
-                // The previous list may be outdated, so do not act on it.
+                // The previous listing may be stale, so do not act on it.
                 self.listings.remove(&pool);
                 let reason = format!("{LIST}{error}");
                 vec![PoolStep { pool, node: String::new(), change: PoolChange::Fail, reason }]

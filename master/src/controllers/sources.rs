@@ -154,7 +154,7 @@ async fn get(url: String) -> Result<bytes::Bytes, NoNumber> {
     answer.map(|answer| answer.body).map_err(|error| NoNumber(error.to_string()))
 }
 
-/// Converts a finite number that is not negative to thousandths.
+/// Converts a finite, non-negative number to thousandths.
 fn milli(number: f64) -> Result<u64, NoNumber> {
     /// The largest value whose thousandths still fit into 64 bits.
     const MOST: f64 = 9.0e15;
@@ -166,7 +166,7 @@ fn milli(number: f64) -> Result<u64, NoNumber> {
     Ok(milli)
 }
 
-/// Reads the answer to an instant query: a scalar, or a vector with one sample.
+/// Parses the response to an instant query: a scalar, or a vector with one sample.
 fn prometheus(body: &[u8]) -> Result<u64, NoNumber> {
     let answer: Value =
         serde_json::from_slice(body).map_err(|error| NoNumber(format!("invalid JSON: {error}")))?;
@@ -211,7 +211,7 @@ fn json(body: &[u8], pointer: &str) -> Result<u64, NoNumber> {
     }
 }
 
-/// Escapes a text for use as the value of a query parameter.
+/// Percent-encodes a string for use as the value of a query parameter.
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {

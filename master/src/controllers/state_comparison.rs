@@ -12,9 +12,9 @@ use skein_master_consensus::store::{Comparison, ProposeError, Store};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Time between two comparisons. Each master encodes its whole state for one.
+/// Interval between comparisons. Each comparison makes every master encode its whole state.
 const COMPARE_EVERY: Duration = Duration::from_mins(1);
-/// Minimum time between two replacements of the state of one master. Each of them transfers the whole state.
+/// Minimum interval between replacements of one master's state, because each transfers the whole state.
 const REPLACE_EVERY: Duration = Duration::from_mins(10);
 
 /// Runs until `stop`.
@@ -44,8 +44,9 @@ impl StateComparer {
         Self { store, equal_at: None, replaced_at: BTreeMap::new() }
     }
 
-    /// Compares the states, unless nothing has changed since they were equal, and replaces those that differ. Returns what
-    /// the last comparison found: it follows each replacement, records it as an event, and shows whether it helped.
+    /// Compares the states, unless nothing has changed since they were last equal, and replaces those that differ.
+    /// Returns the last comparison. Every replacement is followed by another comparison, which records it as an event
+    /// and shows whether it helped.
     pub async fn pass(&mut self) -> Option<Comparison> {
         if self.equal_at == Some(self.store.snapshot().revision()) {
             return None;
@@ -54,7 +55,7 @@ impl StateComparer {
         loop {
             let comparison = match self.store.compare_states(replaced).await {
                 Ok(comparison) => comparison,
-                // Some master does not support it yet, or this one does not lead any more.
+                // A master does not support comparisons yet, or this master is no longer the leader.
                 Err(error) => {
                     log_failure(&error);
                     return None;

@@ -13,7 +13,7 @@ use skein_master_state::{ClusterState, Command, CommandKind, Level, command::Act
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Time between two questions to the other masters. They are asked only while the level can rise.
+/// Interval between version queries to the other masters. They are queried only while the level can be raised.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`.
@@ -39,7 +39,7 @@ async fn look(store: &Store, support: &mut Support) -> Option<Level> {
     support.look(&store.versions().await, state.level(), delay, Instant::now())
 }
 
-/// Whether the cluster has nothing that a master of an earlier version could lose.
+/// Whether the cluster is empty, so that a master running an earlier version has nothing to lose.
 fn is_unused(state: &ClusterState) -> bool {
     state.node_count() == 0 && state.services().next().is_none()
 }
@@ -61,12 +61,12 @@ pub fn common_level(members: &[MemberVersion]) -> Level {
     levels.min().flatten().unwrap_or_default()
 }
 
-/// Since when all members have supported a level above that of the cluster.
+/// A level above the cluster's that all members support, and since when they have supported it.
 #[derive(Debug, Default)]
 struct Support(Option<(Level, Instant)>);
 
 impl Support {
-    /// Returns the level to which the cluster can rise now.
+    /// Returns the level to which the cluster can be raised now.
     fn look(
         &mut self,
         members: &[MemberVersion],
@@ -78,7 +78,8 @@ impl Support {
         let (all_answer, level) = (answers.len() == members.len(), common_level(&answers));
         self.0 = match self.0 {
             _ if level <= present => None,
-            // A master that is away for a moment does not start the time anew. It may come back with an earlier version.
+            // A briefly unreachable master does not restart the waiting period. It still blocks the raise, because it
+            // may return with an earlier version.
             Some((known, since)) if known == level => Some((known, since)),
             _ => all_answer.then_some((level, now)),
         };
@@ -112,10 +113,10 @@ mod tests {
             (1, [NEW, NEW, None], None),
             (2, [NEW, NEW, NEW], None),
             (11, [NEW, NEW, NEW], None),
-            // One is away when the time is over, and comes back.
+            // One master is unreachable when the period elapses, and then returns.
             (12, [NEW, None, NEW], None),
             (13, [NEW, NEW, NEW], NEW),
-            // One goes back to the version before, and the time begins anew.
+            // One master is downgraded, which restarts the waiting period.
             (14, [NEW, OLD, NEW], None),
             (15, [NEW, NEW, NEW], None),
             (24, [NEW, NEW, NEW], None),

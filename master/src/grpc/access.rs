@@ -28,9 +28,9 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_hours(24);
-/// Time limit for a connection to another master.
+/// Timeout for connecting to another master.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Shortest beginning of a digest that identifies a token.
+/// Minimum length of a digest prefix that identifies a token.
 const SHORTEST_ID: usize = 6;
 
 impl Api {
@@ -39,7 +39,7 @@ impl Api {
         self.security.cluster_key().ok_or(CallError::NoClusterKey)
     }
 
-    /// Proposes a change of the caller.
+    /// Proposes an access change on behalf of the caller.
     pub(super) async fn change_access(&self, command: AccessCommand) -> Result<write::Written, CallError> {
         self.cluster_key()?;
         let write = Checks::default().write(String::new(), false, &())?;
@@ -50,7 +50,7 @@ impl Api {
         read::state(&self.store, v1::Consistency::Linearizable.into()).await
     }
 
-    /// Names of the other masters that do not answer with TLS: they do not run, or do not have this cluster key.
+    /// Names of the other masters that fail the TLS handshake, because they are down or lack this cluster key.
     async fn masters_without_key(&self) -> Vec<String> {
         let Some(trust) = self.security.trust_with_key() else { return Vec::new() };
         let own = self.store.status().name;
@@ -76,12 +76,12 @@ impl AccessService for Api {
     async fn login(&self, request: Request<v1::LoginRequest>) -> Answer<v1::LoginResponse> {
         let key = self.cluster_key()?;
         let login = token(&request.into_inner().token, Purpose::Login).map_err(CallError::from)?;
-        // Nothing of a stranger is written to the log.
+        // Never write to the Raft log on behalf of an unauthenticated client.
         if !self.sees(|state| state.access().tokens.contains_key(&login.digest())).await {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
         let api = TokenText::generate(Purpose::Api, key.pin());
-        // The command takes the user of the login token, whatever is said here.
+        // The command takes the user from the login token and ignores this value.
         let kind = TokenKind::Api { user: String::new() };
         let stored = stored(&api, kind, "login".to_owned(), self.store.now(), None);
         if let Some(user) =
@@ -218,7 +218,7 @@ fn without_key(state: &ClusterState) -> Vec<String> {
     nodes.map(|node| node.description.name.clone()).collect()
 }
 
-/// Reads a token of this purpose.
+/// Parses a token, and checks that it has the given purpose.
 pub(super) fn token(text: &str, purpose: Purpose) -> Result<TokenText, Violations> {
     let mut found = Violations::default();
     match text.parse::<TokenText>() {
@@ -298,7 +298,7 @@ fn view(token: &Token) -> v1::Token {
     }
 }
 
-/// Finds a token by itself or by the beginning of its digest.
+/// Finds a token by its full text or by a prefix of its digest.
 fn find(state: &ClusterState, text: &str) -> Result<Digest, Violations> {
     if let Ok(token) = text.parse::<TokenText>() {
         return Ok(token.digest());

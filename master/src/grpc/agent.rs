@@ -24,7 +24,7 @@ use crate::{
 };
 
 impl Api {
-    /// Ends the old key of a node that uses its new one for the first time.
+    /// Retires a node's old key when the node first uses its new one.
     fn confirm_key(&self, peer: Option<&Peer>) {
         let Some((node, PeerKind::Tls { key: Some(key) })) =
             current_call::node().zip(peer.map(|peer| peer.kind))
@@ -57,7 +57,7 @@ impl AgentService for Api {
             None => {
                 let redirect = sessions::redirect(&self.store);
                 let message = v1::SessionResponse { message: Some(Message::Redirect(redirect)) };
-                // The queue is empty, so this cannot fail. Dropping the outbox ends the stream.
+                // The queue is empty, so this cannot fail. Dropping the outbox closes the stream.
                 let _ = outbox.send(message, Duration::ZERO).await;
             }
         }
@@ -113,8 +113,8 @@ impl AgentService for Api {
     }
 }
 
-/// A node receives the configs and secrets that its own instances name, and the certificates of routes, which every node
-/// serves. Others are refused.
+/// A node may fetch the configs and secrets that its own instances refer to, and route certificates, which every node
+/// serves. All other requests are denied.
 fn config_of(state: &ClusterState, security: &Security, request: &v1::FetchConfigRequest) -> Option<Content> {
     let (node, id) = (request.node_id.parse().ok()?, request.config_id.parse().ok()?);
     if request.instance_id.is_empty() {
@@ -134,7 +134,7 @@ fn config_of(state: &ClusterState, security: &Security, request: &v1::FetchConfi
     }
 }
 
-/// A node receives the login for a registry only if one of its instances has an image from there.
+/// A node may fetch a registry's credentials only if one of its instances uses an image from that registry.
 fn login_of(state: &ClusterState, security: &Security, request: &v1::FetchConfigRequest) -> Option<Content> {
     let (node, image) = (request.node_id.parse().ok()?, &request.registry_login_for);
     let mut specs = state.instances_on(node).filter_map(|instance| state.spec_of(instance));
@@ -152,7 +152,7 @@ fn content(state: &ClusterState, security: &Security, name: &str, id: ConfigId) 
     security.open(name, &state.secret_version(name, id)?.sealed).map(Content::from)
 }
 
-/// Refuses a node that speaks for another one. In a cluster without a cluster key nodes have no keys.
+/// Rejects a node that claims another node's ID. Without a cluster key, nodes have no keys and are not checked.
 fn check_node(claimed: &str) -> Result<(), CallError> {
     match current_call::node() {
         Some(node) if node.to_string() != claimed => {

@@ -22,7 +22,7 @@ use tonic::{Request, Response};
 use super::{Answer, Api, decode, forward_to_leader::Answerer, read, view, write::Checks};
 use crate::{controllers::alerts::LeaderAlerts, http_client, notify, status::CallError};
 
-/// A silence must end at some time.
+/// Maximum duration of a silence; every silence must expire.
 const LONGEST_SILENCE: Duration = Duration::from_hours(24 * 365);
 const MAX_TEXT: usize = 1_024;
 

@@ -173,7 +173,8 @@ impl AutoscaleQuestion {
         };
         let mut decision = decide(&question);
         if decision.reason == Reason::Stopped {
-            // Nothing acts on the metrics of a stopped service, but the answer shows what they would ask for.
+            // The metrics of a stopped service are not acted on, but the response shows the replicas they would call
+            // for.
             let asked = decide(&Question { asleep: true, ..question });
             (decision.wish, decision.proposals) = (asked.wish, asked.proposals);
         }
@@ -181,7 +182,8 @@ impl AutoscaleQuestion {
     }
 }
 
-/// Without descriptions, all present instances count as ready. A service with requests is kept awake, as balancers do.
+/// If no instances are described, all current replicas count as ready. A service with requests is kept awake, as the
+/// balancers would keep it.
 fn signals(instances: Vec<InstanceSample>, shared: ByMetric<Shared>, current: u32) -> Signals {
     let is_of_clients =
         |metric: &Metric| matches!(metric, Metric::Requests | Metric::InFlight | Metric::Load);

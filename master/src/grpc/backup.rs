@@ -24,14 +24,14 @@ use crate::{
     status::CallError,
 };
 
-/// Backups that are sent at the same time. Each one occupies a thread.
+/// Maximum number of backups that are streamed concurrently. Each occupies a thread.
 const AT_ONCE: usize = 4;
-/// Parts of a backup that wait for the caller.
+/// Backup chunks buffered for the caller.
 const QUEUE: usize = 4;
-/// Time for a list. Clients wait for 5 s, and must learn why a bucket that does not answer has no new backup.
+/// Timeout for a listing. Clients time out after 5 s, and must still learn why an unreachable bucket has no new backup.
 const LIST_WITHIN: Duration = Duration::from_secs(4);
 
-/// Limits how many backups are sent at the same time.
+/// Limits how many backups are streamed concurrently.
 #[derive(Debug, Clone)]
 pub struct Senders(Arc<Semaphore>);
 
@@ -55,7 +55,7 @@ impl BackupService for Api {
         let backups = self.backups.clone();
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            // It can only fail when the caller has gone.
+            // This fails only if the caller has disconnected.
             let _ = backups.write(&state, false, Parts(parts));
         });
         Ok(Response::new(ReceiverStream::new(received)))
@@ -143,7 +143,7 @@ fn restore_test(RestoreTest { ended_at, problem }: RestoreTest) -> v1::RestoreTe
     v1::RestoreTest { ended_at: Some(timestamp_to_wire(ended_at)), problem: problem.unwrap_or_default() }
 }
 
-/// Sends what is written to a caller.
+/// A writer that streams its bytes to the caller.
 struct Parts(mpsc::Sender<Part>);
 
 impl io::Write for Parts {

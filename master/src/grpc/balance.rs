@@ -159,7 +159,7 @@ impl View<'_> {
         balances.collect()
     }
 
-    /// Explains why the instance gets no requests, or none from some nodes.
+    /// Explains why the instance receives no requests, from all nodes or from some.
     fn out(
         &self,
         instance: &Instance,
@@ -211,7 +211,7 @@ fn not_serving(instance: &Instance, in_flight: u32) -> String {
     format!("not ready{because}")
 }
 
-/// Groups nodes that send nothing by cause, with the text for each cause.
+/// Groups the nodes that have ejected an instance by cause, with a description of each cause.
 fn by_cause(out: &BTreeMap<NodeId, Out>) -> Vec<(&'static str, Vec<(NodeId, Out)>)> {
     let causes = [
         (OutCause::ServerErrors, "too many 502, 503 or 504 responses"),

@@ -55,8 +55,8 @@ impl ClusterService for Api {
     ) -> Answer<v1::RemoveMasterResponse> {
         let name = request.into_inner().name;
         check_name(&name).map_err(CallError::from)?;
-        // A linearizable read makes members known here that another master has just added. If it fails, the change
-        // reports the reason.
+        // A linearizable read reveals members that were just added through another master. If it fails, the membership
+        // change reports the reason.
         let _ = self.store.linearize().await;
         let removed = self.members().iter().any(|member| member.name == name);
         self.store.remove_master(&name).await.map_err(CallError::from)?;
@@ -114,7 +114,7 @@ impl ClusterService for Api {
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let moves = foresee(Arc::clone(&state), goal, service, self.store.now()).await?;
         let moves = moves.iter().map(|one| view::rebalance_move(&state, one)).collect();
-        // A validation changes only a copy of the state, and starts nothing.
+        // A dry run uses only a copy of the state, and starts nothing.
         let now = if write.validate_only {
             state
         } else {

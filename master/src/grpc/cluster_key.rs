@@ -32,9 +32,9 @@ use crate::{
     status::CallError,
 };
 
-/// Encrypted secrets in one command. A single one can have half a megabyte.
+/// Maximum bytes of encrypted secrets in one command. A single secret can be half a megabyte.
 const SECRETS_AT_ONCE: usize = 8 << 20;
-/// Another master connects and writes a small file in this time.
+/// Timeout for connecting to another master and having it write a small file.
 const STORED_WITHIN: Duration = Duration::from_secs(5);
 
 impl Api {
@@ -57,7 +57,8 @@ impl Api {
         }
     }
 
-    /// Saves the key on all masters that are not in `have`, and returns the operators' files with the former key.
+    /// Stores the key on all masters that are not in `have`. Returns the operator-provided files that contain the old
+    /// key.
     async fn share(
         &self,
         key: &ClusterKey,
@@ -117,7 +118,7 @@ impl Api {
         Ok(v1::StoreClusterKeyResponse { outdated_file })
     }
 
-    /// Encrypts secrets again that are not in `done`, as many as fit into one command.
+    /// Re-encrypts as many of the secrets that are not in `done` as fit into one command.
     fn encrypted_again(
         &self,
         access: &AccessState,
@@ -145,7 +146,7 @@ impl Api {
         Ok(again)
     }
 
-    /// Makes the key, which all masters have, the present one, and encrypts all secrets with it.
+    /// Makes `new`, which all masters already have, the current key, and re-encrypts all secrets with it.
     async fn use_key(&self, former: Option<Digest>, new: &ClusterKey) -> Result<(), CallError> {
         let pin = Some(new.pin());
         let (mut present, mut state) = (former, self.newest().await?);
@@ -157,7 +158,7 @@ impl Api {
             }
             self.propose_key(present, new, &secrets).await?;
             if present != pin {
-                // Secrets that are set from now on are encrypted with the new key, so only those in this state are left.
+                // Secrets set from now on are encrypted with the new key, so only the secrets in this state remain.
                 (present, state) = (pin, self.newest().await?);
             }
         }
@@ -184,7 +185,7 @@ impl Api {
                 unlock_key: unlock.map(|unlock| Security::seal_unlock_key(new, &unlock).into()),
             };
             match self.change_access(command).await {
-                // The masters were locked at the same time.
+                // The masters were locked concurrently; retry.
                 Err(CallError::Rejected(rejection)) if is_stale(&rejection) => {}
                 changed => return changed.map(drop),
             }
@@ -210,7 +211,7 @@ impl ClusterKeyService for Api {
         let former = self.security.key_of(state.access()).ok_or(CallError::NoClusterKey)?;
         let new = former.successor();
         let (mut have, mut outdated_files) = (BTreeSet::new(), Vec::new());
-        // Masters that were added meanwhile need the key as well.
+        // Masters that were added in the meantime also need the key.
         while self.store.status().members.iter().any(|member| !have.contains(&member.name)) {
             outdated_files.extend(self.share(&new, &mut have).await?);
         }

@@ -34,7 +34,7 @@ impl ConfigService for Api {
         let Some(spec) = spec else { return Ok(Response::new(v1::CreateConfigResponse::default())) };
         let id = ConfigId::from_random(clock::random());
         let written = write.run(&self.store, CommandKind::CreateConfig { id, spec }).await?;
-        // A repeated request may be answered after the config was deleted.
+        // A retry may arrive after the config was deleted.
         let made = match written.outcome {
             Outcome::Config(id) => written.state.config(id),
             _ => None,
@@ -82,7 +82,7 @@ impl ConfigService for Api {
             Ok(config) => {
                 write.run(&self.store, CommandKind::DeleteConfig { id: config.id }).await?;
             }
-            // This is a repeated request, and the config was deleted since.
+            // This is a retry, and the config has already been deleted.
             Err(_) if write.answered(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }

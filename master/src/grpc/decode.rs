@@ -25,7 +25,7 @@ use super::{
 
 type Checked<T> = Result<T, Violations>;
 
-/// Unwraps a value that `Checks` has validated. A missing value cannot get here, because `Checks::write` refused it.
+/// Unwraps a value that `Checks` has validated. It cannot be missing, because `Checks::write` would have rejected it.
 fn present<T>(value: Option<T>) -> Checked<T> {
     value.ok_or_else(Violations::default)
 }
@@ -37,7 +37,7 @@ pub fn create_service(wire: v1::CreateServiceRequest) -> Checked<(Arc<ServiceSpe
     Ok((present(spec)?, write))
 }
 
-/// A change of an object: the whole new value, or some of its fields.
+/// An update to an object: either a complete new value or selected fields.
 #[derive(Debug)]
 pub enum Change<T> {
     Whole(Arc<T>),
@@ -62,8 +62,8 @@ pub fn update_service(wire: v1::UpdateServiceRequest) -> Checked<Update> {
     Ok((reference, Change::Fields(fields), expected, write))
 }
 
-/// Reads an update mask; `None` means the whole object. An invalid mask ends the call at once, because it is then
-/// unknown which fields of the object count.
+/// Parses an update mask; `None` means the whole object. An invalid mask fails the call immediately, because it is then
+/// unknown which fields to validate.
 fn fields<M: prost::Message>(
     name: &str,
     given: Option<&M>,
@@ -238,7 +238,7 @@ pub fn reference(field: &str, text: &str) -> Checked<()> {
     found.into_result(())
 }
 
-/// Writes label filters in a fixed order, for the filter of a page token.
+/// Serializes label filters in sorted order, for the filter of a page token.
 #[must_use]
 pub fn labels(wanted: &HashMap<String, String>) -> String {
     let mut pairs: Vec<_> = wanted.iter().map(|(name, value)| format!("{name}={value}")).collect();

@@ -7,7 +7,7 @@
 use skein_common::Revision;
 use skein_master_state::{ClusterState, CommandKind};
 
-/// The `expected` revision of a command, and the present revisions of its object.
+/// A command's `expected` revision, and the current revisions of its object.
 struct Etag<'a> {
     expected: &'a mut Revision,
     modified: Revision,
@@ -44,7 +44,7 @@ fn of<'a>(state: &ClusterState, kind: &'a mut CommandKind) -> Option<Etag<'a>> {
 /// Replaces an etag that is still valid with the object's current etag. Returns whether it did so.
 pub fn renew(state: &ClusterState, kind: &mut CommandKind) -> bool {
     let Some(etag) = of(state, kind) else { return false };
-    // An earlier version did not record which revision a user changed last.
+    // Earlier versions did not record the revision of the last change by a user.
     let is_known = etag.by_user > Revision(0);
     let holds = is_known && etag.by_user <= *etag.expected && *etag.expected < etag.modified;
     if holds {

@@ -97,7 +97,7 @@ impl ExecCalls {
             };
             Ok(answers
                 .inspect(move |_| {
-                    // The permit is released when the stream ends.
+                    // The permit is released when the stream is dropped.
                     let _held = &permit;
                 })
                 .boxed())
@@ -120,7 +120,7 @@ async fn pass_on(
             orders.all_of(&mut requests).await
         }
     };
-    // Runs only as long as the answers are read.
+    // Runs only while the responses are being polled.
     let mut sending = Box::pin(sending);
     let call = client.exec(hand_on(ReceiverStream::new(stream)));
     let call = tokio::select! {
@@ -135,7 +135,7 @@ async fn pass_on(
     Ok(WithSender { answers, sending })
 }
 
-/// A stream of answers, together with the future that sends the requests for them.
+/// A response stream that also drives the future that sends the requests.
 struct WithSender<A> {
     answers: A,
     sending: Pin<Box<dyn Future<Output = Infallible> + Send>>,
@@ -151,8 +151,8 @@ impl<A: Stream + Unpin> Stream for WithSender<A> {
     }
 }
 
-/// Flow control for stdin: how many bytes may be in flight. The transport's window must never fill up, or the end of
-/// the stream would wait behind it.
+/// Flow control for stdin: the number of bytes that may be in flight. The transport window must never fill up, or the
+/// end of the stream would be blocked behind it.
 #[derive(Debug)]
 struct Credit(Semaphore);
 
@@ -163,7 +163,7 @@ impl Default for Credit {
 }
 
 impl Credit {
-    /// Returns credit for the bytes that the other side has passed on.
+    /// Restores credit for the bytes that the peer has consumed.
     fn note(&self, answer: Option<&v1::ExecResponse>) {
         if let Some(Said::StdinTaken(bytes)) = answer.and_then(|answer| answer.message.as_ref()) {
             let bytes = usize::try_from(*bytes).unwrap_or(usize::MAX);
@@ -187,8 +187,8 @@ struct Orders<'a, T> {
 }
 
 impl<T: From<Forwarded>> Orders<'_, T> {
-    /// Forwards everything that the caller sends. Never returns, because a caller that has nothing more to send still
-    /// reads.
+    /// Forwards everything that the caller sends. Never returns, because a caller that has finished sending still reads
+    /// responses.
     async fn all_of(self, requests: &mut Streaming<v1::ExecRequest>) -> Infallible {
         while let Ok(Some(request)) = requests.message().await {
             match request.message {
@@ -208,7 +208,7 @@ impl<T: From<Forwarded>> Orders<'_, T> {
         }
     }
 
-    /// A send error is ignored: the end of the answers shows that the receiver is gone.
+    /// Send errors are ignored, because the response stream also closes when the receiver is gone.
     async fn send(&self, message: Option<exec_request::Message>) {
         let _gone = self.queue.send(Forwarded(v1::ExecRequest { message }).into()).await;
     }
@@ -229,7 +229,7 @@ impl From<Forwarded> for Order {
     }
 }
 
-/// Maps a failed forward: the leader's own error, no leader if no connection could be made, or a connection lost later.
+/// Converts a forwarding failure into the leader's own error, `NoLeader` if connecting failed, or a lost connection.
 fn not_handed_on(status: Status) -> CallError {
     let mut cause = std::error::Error::source(&status);
     if cause.is_none() {
@@ -244,7 +244,7 @@ fn not_handed_on(status: Status) -> CallError {
     ExecError::Lost { peer: "the leader".to_owned() }.into()
 }
 
-/// Reads and checks the caller's first message, which says what to run.
+/// Reads and validates the caller's first message, which specifies what to run.
 async fn first(requests: &mut Streaming<v1::ExecRequest>) -> Result<v1::ExecStart, CallError> {
     let message = timeout(SAID_WITHIN, requests.message()).await;
     let message = message.ok().map(|first| first.map_err(CallError::Forwarded)).transpose()?.flatten();
@@ -278,7 +278,7 @@ async fn first(requests: &mut Streaming<v1::ExecRequest>) -> Result<v1::ExecStar
     if found.0.is_empty() { Ok(start) } else { Err(found.into()) }
 }
 
-/// Finds the instance that a target names.
+/// Finds the instance that `target` refers to.
 fn find(sessions: &Registry, state: &ClusterState, target: &str) -> Result<Arc<Instance>, CallError> {
     if let Ok(instance) = read::instance(state, target) {
         return running(state, instance);
@@ -293,7 +293,7 @@ fn find(sessions: &Registry, state: &ClusterState, target: &str) -> Result<Arc<I
     let service = target.rsplit_once('.').map_or(target, |(service, _)| service);
     let service = read::service(state, service)?;
     let named = state.instances_of(service.id).filter(|one| state.instance_name(one) == target);
-    // Prefer a running instance. Otherwise take the newest one, so that the error can say why it does not run.
+    // Prefer a running instance. Otherwise use the latest one, so that the error can explain why it is not running.
     let best = named.max_by_key(|one| (is_up(one), one.created_revision)).cloned();
     match best {
         Some(instance) => running(state, instance),
@@ -313,7 +313,7 @@ fn running(state: &ClusterState, instance: Arc<Instance>) -> Result<Arc<Instance
     Err(ExecError::NotRunning { name: state.instance_name(&instance), phase }.into())
 }
 
-/// Waits until the command runs, then moves the rest to one of the leader's tasks.
+/// Waits until the command has started, then relays its streams in a leader task.
 async fn begin(
     state: &ClusterState,
     agents: &Arc<ExecStreams>,
@@ -367,7 +367,7 @@ async fn begin(
     Ok(ReceiverStream::new(answers))
 }
 
-/// Asks the instance's agent for a stream, and waits for it.
+/// Requests a stream from the instance's agent, and waits for it to open.
 async fn open(
     agents: &Arc<ExecStreams>,
     instance: &Instance,
@@ -392,7 +392,7 @@ async fn send(orders: &mpsc::Sender<Order>, request: v1::ExecRequest) -> Result<
     orders.send(Ok(v1::ServeExecResponse { request: Some(request) })).await.map_err(|_| ())
 }
 
-/// A connected caller and agent.
+/// Relays messages between a caller and an agent.
 struct Relay {
     caller: mpsc::Sender<Answer>,
     requests: Streaming<v1::ExecRequest>,
@@ -401,7 +401,7 @@ struct Relay {
 }
 
 impl Relay {
-    /// Runs until the command, the caller, the agent or this master's leadership ends.
+    /// Runs until the command exits, the caller or agent disconnects, or this master loses leadership.
     async fn run(self, tasks: TermTasks) {
         let Self { caller, mut requests, agent: AgentExec { mut said, orders, .. }, node } = self;
         let credit = Credit::default();

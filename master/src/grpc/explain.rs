@@ -35,7 +35,7 @@ pub fn explain(
     })
 }
 
-/// Finds an instance by id, or the newest one with that name.
+/// Finds an instance by ID, or the latest instance with that name.
 fn named(state: &ClusterState, reference: &str) -> Result<Arc<Instance>, Rejection> {
     let found = read::instance(state, reference);
     let Some((service, _)) = reference.rsplit_once('.').filter(|_| found.is_err()) else { return found };

@@ -17,7 +17,7 @@ use skein_proto::FILE_DESCRIPTOR_SET;
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap_or_default());
 
-/// Some fields of an object, as a caller gave them.
+/// The fields selected by an update mask, with the values that the caller supplied.
 #[derive(Debug, Clone)]
 pub struct Partial {
     given: DynamicMessage,
@@ -29,7 +29,7 @@ impl Partial {
     /// `name` is the name of the message type. Returns `None` when the mask covers the whole object.
     ///
     /// # Errors
-    /// Lists every path that names no field.
+    /// Lists every path that does not refer to a field.
     pub fn new<M: Message>(
         name: &str,
         given: &M,
@@ -49,7 +49,7 @@ impl Partial {
         Ok(Some(Self { given: message, paths }))
     }
 
-    /// Returns `present` with the named fields replaced.
+    /// Returns `present` with the masked fields replaced.
     #[must_use]
     pub fn onto<M: Message + Default>(&self, present: &M) -> M {
         let mut message = DynamicMessage::new(self.given.descriptor());
@@ -84,7 +84,7 @@ fn find(message: &MessageDescriptor, path: &str) -> Result<(), String> {
     }
 }
 
-/// The type of the message that a field holds, unless the field is repeated or no message.
+/// The message type of a field; `None` for repeated, map and scalar fields.
 fn child(field: &FieldDescriptor) -> Option<MessageDescriptor> {
     match field.kind() {
         Kind::Message(message) if !field.is_list() && !field.is_map() => Some(message),
@@ -113,7 +113,7 @@ fn put(present: &mut DynamicMessage, given: &DynamicMessage, path: &str) {
     }
 }
 
-/// One line for each value.
+/// Appends one line for each leaf value.
 fn flatten(value: &Json, path: &str, lines: &mut Vec<String>) {
     match value {
         Json::Object(fields) => {
@@ -162,7 +162,7 @@ mod tests {
         let merged = |paths: &[&str]| partial(&given, paths).unwrap().unwrap().onto(&present);
         let expected = v1::ServiceSpec { aliases: present.aliases.clone(), ..spec("web:2", Some(3)) };
         assert_eq!(merged(&["container.image"]), expected);
-        // A named but absent field is cleared. Naming a message replaces all of its fields.
+        // A masked field that is absent is cleared. Masking a message replaces all of its fields.
         assert_eq!(merged(&["aliases", "container.image"]), spec("web:2", Some(3)));
         assert_eq!(merged(&["container"]).container, given.container);
         assert_eq!(merged(&["replicated"]).mode, None);

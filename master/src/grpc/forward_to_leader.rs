@@ -33,11 +33,11 @@ use crate::{
 };
 
 const MARK: &str = "skein-handed-on";
-/// For whom a master forwards a call, as JSON. Believed only on connections between masters.
+/// Header with the original caller of a forwarded call, as JSON. Trusted only on connections between masters.
 const CALLER: &str = "skein-caller";
 /// Timeout for an election, the same as for commands (`store.propose`).
 const LEADER_WITHIN: Duration = Duration::from_millis(1500);
-/// Delay between two attempts while no other leader is known.
+/// Delay between attempts while no other leader is known.
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -50,17 +50,17 @@ pub enum Answerer<T> {
     There(T),
 }
 
-/// The leader, as other masters reach it.
+/// The leader's ID and address, when it is another master.
 struct Remote {
     id: u64,
-    /// The address at which it takes forwarded calls: its cluster port, or its API in a cluster without a cluster key.
+    /// Where it accepts forwarded calls: its cluster port, or its API port in a cluster without a cluster key.
     address: String,
 }
 
 #[derive(Debug)]
 struct LeaderChannel {
     address: String,
-    /// The keys that opened it.
+    /// The version of the keys that the connection was opened with.
     trust: TrustVersion,
     channel: Channel,
 }
@@ -137,7 +137,7 @@ impl Forwarder {
                 Err(_) => {}
             }
             if !was_lost {
-                // The answer may have taken a while, and the election starts only now, so the timeout starts again.
+                // The call may have taken a while and the election is only starting now, so restart the timeout.
                 (was_lost, until) = (true, Instant::now() + LEADER_WITHIN);
             }
             if Instant::now() >= until {
@@ -197,7 +197,7 @@ impl Forwarder {
     /// The leader's API address is unknown for a moment after the cluster is formed (see `leadership::announce`).
     fn remote(&self, seen: &Leadership) -> Option<Remote> {
         let leader = seen.leader.as_ref()?;
-        // Other masters may still be without the cluster key.
+        // Other masters may not have the cluster key yet.
         let is_plain = self.security.accepts_plain();
         let address = if is_plain { &leader.api_address } else { &leader.cluster_address };
         Some(Remote {
@@ -231,7 +231,7 @@ pub fn caller(headers: &HeaderMap) -> Option<Caller> {
 pub fn hand_on<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);
     request.metadata_mut().insert(MARK, MetadataValue::from_static("1"));
-    // Without the header the leader refuses the call.
+    // Without this header, the leader rejects the call.
     if let Some(caller) =
         serde_json::to_string(&current_call::caller()).ok().and_then(|text| text.parse().ok())
     {

@@ -116,7 +116,7 @@ impl InstanceService for Api {
     }
 }
 
-/// A watch of instances: all, those of a service, those on a node, or both.
+/// A watch of instances, optionally filtered by service, by node, or by both.
 struct InstanceTopic {
     service: Option<ServiceId>,
     node: Option<NodeId>,

@@ -27,9 +27,9 @@ use crate::{
     status::{AccessError, CallError},
 };
 
-/// Longest name of a machine, as for node descriptions.
+/// Maximum length of a machine name, the same as in node descriptions.
 const MAX_NODE_NAME: usize = 253;
-/// Timeout for the newest state.
+/// Timeout for the linearizable read.
 const NEWS_WITHIN: Duration = Duration::from_millis(500);
 
 impl Api {
@@ -43,7 +43,7 @@ impl Api {
         holds(&self.store.snapshot())
     }
 
-    /// Proposes a change that a token or a key permits, not a role.
+    /// Proposes a change that is authorized by a token or a key rather than by a role.
     pub(super) async fn propose_for_machine(
         &self,
         command: AccessCommand,
@@ -68,7 +68,7 @@ impl JoinService for Api {
         let v1::JoinNodeRequest { token: text, node_id, node_name } = request.into_inner();
         let token = token(&text, Purpose::Join).map_err(CallError::from)?;
         let node = node(&node_id).map_err(CallError::from)?;
-        // Nothing of a stranger is written to the log.
+        // Never write to the Raft log on behalf of an unauthenticated client.
         let is_known = |state: &ClusterState| {
             let known = state.access().node_keys.get(&node).is_some_and(|known| known.digest == key);
             known || state.access().tokens.contains_key(&token.digest())
@@ -90,7 +90,7 @@ impl JoinService for Api {
         let digest = request.into_inner().key_digest.to_vec().try_into();
         let next = Digest(digest.map_err(|_| Status::invalid_argument("key_digest: must be 32 bytes"))?);
         self.propose_for_machine(AccessCommand::RenewNodeKey { node, next }).await?;
-        // The new key begins to expire when it is used for the first time.
+        // The new key's lifetime starts at its first use.
         let key_expires_at = Some(timestamp_to_wire(self.store.now() + NODE_KEY_LIFE));
         Ok(Response::new(v1::RenewNodeKeyResponse { key_expires_at }))
     }

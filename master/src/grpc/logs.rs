@@ -45,9 +45,9 @@ use crate::{
 const QUEUE: usize = 256;
 /// Lines buffered for each instance before they are merged.
 const SOURCE_QUEUE: usize = 64;
-/// Without `follow` the merge waits for every instance, so that the order is exact.
+/// Without `follow`, the merge waits for every instance, so that the order is exact.
 const WHEN_ENDING: Patience = Patience { first: Duration::from_secs(6), next: Duration::from_secs(6) };
-/// With `follow` new lines should appear soon.
+/// With `follow`, new lines should appear promptly.
 const WHEN_FOLLOWING: Patience = Patience { first: Duration::from_secs(1), next: Duration::from_millis(200) };
 /// Concurrent calls on one master.
 const MAX_CALLS: usize = 256;
@@ -82,7 +82,7 @@ impl Sink {
     }
 }
 
-/// Forwards the output of one instance until its agent, the caller or this master's leadership ends.
+/// Forwards one instance's output until its stream closes, the caller disconnects, or this master loses leadership.
 async fn forward(requested: AwaitedStream<AgentLogs>, sink: Sink, tasks: TermTasks) {
     tokio::select! {
         () = hand_over(requested, &sink) => {}
@@ -159,7 +159,7 @@ impl LogCalls {
             };
             Ok(lines
                 .inspect(move |_| {
-                    // The permit is released when the stream ends.
+                    // The permit is released when the stream is dropped.
                     let _held = &permit;
                 })
                 .boxed())
@@ -167,7 +167,7 @@ impl LogCalls {
     }
 }
 
-/// Asks the agents of all chosen instances for their output, and returns the merged stream.
+/// Requests the output of all selected instances from their agents, and returns the merged stream.
 fn start(
     store: &Store,
     agents: &Arc<LogStreams>,
@@ -211,7 +211,7 @@ fn start(
 /// A stream to request from an agent.
 struct Wanted {
     instance: Arc<Instance>,
-    /// Read the container before the newest one.
+    /// Read the container before the latest one.
     previous: bool,
 }
 
@@ -220,7 +220,7 @@ type Sources = mpsc::UnboundedSender<mpsc::Receiver<Line>>;
 /// Adds the queue of one instance to the merged stream.
 fn add(sources: &Sources, label: v1::StreamLogsResponse) -> Sink {
     let (caller, lines) = mpsc::channel(SOURCE_QUEUE);
-    // If the merge has ended, the caller is gone and the queue is closed.
+    // If the merge task has finished, the caller has disconnected and the queue is closed.
     let _ = sources.send(lines);
     Sink { caller, label }
 }
@@ -262,7 +262,7 @@ fn label(state: &ClusterState, instance: &Instance) -> v1::StreamLogsResponse {
     }
 }
 
-/// Asks the instance's agent for its output. The returned error is text for the caller.
+/// Requests the instance's output from its agent. The error is a message for the caller.
 fn ask(
     agents: &Arc<LogStreams>,
     instance: &Instance,
@@ -318,7 +318,7 @@ impl Follower {
         })
     }
 
-    /// Runs until the caller, this master's leadership or the service is gone.
+    /// Runs until the caller disconnects, this master loses leadership, or the service is deleted.
     async fn run(mut self) {
         let (tasks, caller) = (self.agents.tasks.clone(), self.caller.clone());
         tokio::select! {
@@ -342,7 +342,7 @@ impl Follower {
                 }
             }
         }
-        // The change feed has skipped changes. The caller has to repeat the call.
+        // The change feed has skipped changes, so the caller must retry.
         let _ = self.caller.try_send(Err(CallError::Stopping.into()));
     }
 

@@ -23,7 +23,7 @@ use crate::{
     status::CallError,
 };
 
-/// Number of steps in a range whose step is not given, in addition to the newest sample.
+/// Default number of steps in a range, not counting the latest sample.
 const USUAL_MOMENTS: u32 = 60;
 
 #[tonic::async_trait]

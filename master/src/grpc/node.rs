@@ -70,7 +70,7 @@ impl NodeService for Api {
                 let kind = CommandKind::DeleteNode { id: node.id, expected, force };
                 write.run(&self.store, kind).await?;
             }
-            // This is a repeated request, and the node was removed since.
+            // This is a retry, and the node has already been removed.
             Err(_) if write.answered(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }
@@ -86,8 +86,8 @@ impl NodeService for Api {
     }
 }
 
-/// Refuses to give up data unless the user confirms it. This is checked here and not when the command is applied,
-/// because masters of an earlier version apply the same command.
+/// Rejects the loss of local volumes unless the user forces it. This is checked here rather than in the state machine,
+/// because masters running an earlier version apply the same command.
 fn keep_volumes(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     let volumes = state.volumes_on(node.id);
     if volumes.is_empty() {
@@ -101,8 +101,8 @@ fn keep_volumes(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
 }
 
-/// A watch of all nodes. A node's record does not contain what runs on it, so that is compared with what the watcher
-/// received last.
+/// A watch of all nodes. A node's record does not include its occupancy, so the occupancy is compared with what was
+/// last sent to the watcher.
 #[derive(Default)]
 struct NodeTopic {
     told: Mutex<BTreeMap<NodeId, Occupancy>>,

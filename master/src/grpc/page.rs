@@ -38,7 +38,7 @@ pub struct Page<T> {
 }
 
 impl PageRequest {
-    /// Reads `page_size` and `page_token`. `filter` is the text of everything that narrows the list.
+    /// Parses `page_size` and `page_token`. `filter` is the serialized form of all of the list's filters.
     pub fn decode(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
         let size = match usize::try_from(size).unwrap_or(MAX_SIZE) {
             0 => DEFAULT_SIZE,

@@ -59,7 +59,7 @@ fn specs(wire: Vec<v1::ServiceSpec>) -> Result<Vec<Arc<ServiceSpec>>, Violations
     found.into_result(specs)
 }
 
-/// Identifies the state that a plan depends on: the present spec of each service, or that the service does not exist.
+/// Identifies the state that a plan depends on: each service's current spec, or the absence of the service.
 fn plan_etag(state: &ClusterState, specs: &[Arc<ServiceSpec>], remove: &[ServiceId]) -> String {
     let named = specs.iter().map(|spec| (spec.name.clone(), state.service_by_name(&spec.name)));
     let removed = remove.iter().filter_map(|id| state.service(*id));

@@ -72,7 +72,7 @@ impl PoolService for Api {
                 let kind = CommandKind::DeletePool { id: pool.id, expected, force: wire.force };
                 write.run(&self.store, kind).await?;
             }
-            // This is a repeated request, and the pool was deleted since.
+            // This is a retry, and the pool has already been deleted.
             Err(_) if write.answered(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }
@@ -161,8 +161,8 @@ impl Api {
             Outcome::Pool(id) => written.state.pool(id),
             _ => None,
         };
-        // Derived from the written revision and not from an earlier read, so that a repeat of the call that created the
-        // pool reports the same.
+        // Derived from the written revision rather than from an earlier read, so that a retry of the call that created
+        // the pool returns the same result.
         let created = pool.is_some_and(|pool| pool.created_revision == written.revision);
         Ok(v1::ApplyPoolResponse { pool: pool.map(|pool| shown(pool, None)), created })
     }

@@ -35,7 +35,7 @@ pub fn state(store: &Store, consistency: i32) -> BoxFuture<'_, Result<Arc<Cluste
     })
 }
 
-/// Looks in the local state first, and in a linearizable one before giving up.
+/// Searches the local state first. On a miss, searches again after a linearizable read.
 pub async fn find<T>(
     store: &Store,
     look: impl Fn(&ClusterState) -> Result<T, Rejection>,

@@ -16,7 +16,7 @@ use tonic::{Request, Response};
 use super::{Answer, Api, forward_to_leader::Answerer, read, write::Checks};
 use crate::{leadership::LeaderServices, status::CallError};
 
-/// Reasons that the refusal to finish a recovery lists.
+/// Maximum number of reasons listed in the error when a recovery cannot be finished.
 const SHOWN: usize = 5;
 
 impl Api {
@@ -51,7 +51,7 @@ impl Api {
             Answerer::Here(services) => services,
             Answerer::There(answer) => return Ok(answer),
         };
-        // Before the comparison, which then contains at least these nodes.
+        // Read this before the comparison, so that the comparison covers at least these nodes.
         let complete = services.sessions.dispatch.holdings.complete(Instant::now());
         let (state, compared) = self.compare(&services).await?;
         if state.recovery().is_none() {
@@ -70,7 +70,7 @@ impl Api {
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))
     }
 
-    /// Compares the newest state with what the agents hold. Without an open recovery there are no differences.
+    /// Compares the latest state with the agents' instances. Unless a recovery is open, there are no differences.
     async fn compare(&self, services: &LeaderServices) -> Result<(Arc<ClusterState>, Comparison), CallError> {
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         if state.recovery().is_none() {

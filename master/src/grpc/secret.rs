@@ -75,12 +75,12 @@ impl SecretService for Api {
     }
 }
 
-/// The stack of a deployer to which a secret with this name belongs.
+/// The stack, among those granted to the caller, that a secret with this name belongs to.
 fn granted_stack(caller: &Caller, name: &str) -> Option<String> {
     let Caller::User(user) = caller else { return None };
     let fits = |stack: &&String| name.strip_prefix(stack.as_str()).is_some_and(|rest| rest.starts_with('_'));
     let granted = user.stacks.iter().filter(fits).max_by_key(|stack| stack.len()).cloned();
-    // A grant such as `review-*` names no stack, so the first part of the name has to.
+    // A wildcard grant such as `review-*` does not identify a stack, so use the name's prefix.
     let first = || name.split_once('_').map(|(stack, _)| stack).filter(|stack| user.deploys(Some(stack)));
     granted.or_else(|| first().filter(|_| user.role == Role::Deployer).map(str::to_owned))
 }

@@ -256,7 +256,7 @@ fn shown(written: &Written) -> Result<v1::Service, CallError> {
     Ok(view::service(&written.state, service))
 }
 
-/// A deleted service, as a watch or a caller sees it last.
+/// The final form of a deleted service, as shown to a watch or a caller.
 fn deleting(before: &Service, revision: Revision) -> Arc<Service> {
     Arc::new(Service { deleting: true, modified_revision: revision, ..before.clone() })
 }

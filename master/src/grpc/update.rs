@@ -38,7 +38,7 @@ impl Api {
             self.store.linearize().await?;
             let state = self.store.snapshot();
             let gone = || Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() };
-            // A repeated request gets its first answer, even if the service has changed since.
+            // A retry receives the original response, even if the service has changed since.
             if let Some(written) = write.repeated(state.clone()) {
                 let spec = written.state.service(id).ok_or_else(gone)?.spec.clone();
                 return Ok((spec, written));

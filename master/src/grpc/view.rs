@@ -115,7 +115,7 @@ fn schedule(state: &ClusterState, service: &Service) -> Option<v1::ScheduleStatu
     })
 }
 
-/// Counts of the service's instances now.
+/// Counts the service's current instances by status.
 #[must_use]
 pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
     let mut status = v1::ServiceStatus::default();
@@ -217,8 +217,8 @@ pub fn instance(state: &ClusterState, instance: &Instance) -> v1::Instance {
     }
 }
 
-/// Whether the instance is to stop, but still serves until the balancers have released it. No agent reports this phase,
-/// because agents do not receive the stop before then.
+/// Whether the instance should stop but is still serving until the balancers release it. Agents never report this
+/// phase, because they do not receive the stop request until then.
 fn is_draining(instance: &Instance) -> bool {
     let is_asked_for = instance.has_ports() && !instance.lost;
     instance.desired > Desired::Run && instance.observed.progress.phase == Phase::Ready && is_asked_for

@@ -44,12 +44,12 @@ use crate::{
     volumes::{Replica, RestoreOrder, VolumeError},
 };
 
-/// Reports of progress that wait for the caller. Later ones are left out meanwhile.
+/// Progress reports buffered for the caller. Further reports are dropped while the queue is full.
 const QUEUE: usize = 4;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Asks the leader, or finds out that this master is it.
+/// Forwards the call to the leader, unless this master is the leader.
 macro_rules! ask {
     ($api:expr, $ask:ident, $request:expr, $method:ident) => {
         $api.forwarder
@@ -218,7 +218,7 @@ fn required(fields: &[(&str, &String)]) -> Result<(), CallError> {
     found.into_result(()).map_err(CallError::from)
 }
 
-/// Completes a sentence about the node.
+/// Describes the error as the predicate of a sentence about the node.
 fn reason(error: VolumeError) -> String {
     match error {
         VolumeError::Unreachable { why, .. } => why,
@@ -253,7 +253,7 @@ fn volumes(
     })
 }
 
-/// The replica that a name such as db.1 means, or the only one of a service.
+/// The replica that a name such as `db.1` refers to, or a service's only replica.
 fn replica(state: &ClusterState, name: &str) -> Result<Replica, CallError> {
     let unknown = || Rejection::NotFound { kind: ObjectKind::Instance, id: name.to_owned() };
     if let Ok(service) = read::service(state, name) {
@@ -281,7 +281,7 @@ fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica>, CallErro
     Ok(slots.into_iter().map(|slot| Replica::new(state, &service, slot)).collect())
 }
 
-/// Backups and restores run programs in containers, and replace data.
+/// Requires the exec permission, because backups and restores run commands in containers and replace data.
 fn permit<'a>(
     state: &ClusterState,
     replicas: impl IntoIterator<Item = &'a Replica>,
@@ -293,7 +293,7 @@ fn permit<'a>(
     Ok(())
 }
 
-/// Backs up one replica after the other.
+/// Backs up the replicas one at a time.
 fn back_up(
     leader: &LeaderServices,
     state: &ClusterState,
@@ -304,14 +304,14 @@ fn back_up(
     let node = |replica: &Replica| replica.node(state).map(|node| state.node_name(node)).unwrap_or_default();
     let work = replicas.into_iter().map(|replica| (node(&replica), replica));
     let work: Vec<_> = work.collect();
-    // There is always room for the results.
+    // The channel always has capacity for the results.
     let (caller, answers) = mpsc::channel(QUEUE + work.len());
     let volumes = leader.volumes.clone();
     leader.sessions.tasks.spawn_until_end(async move {
         for (node, replica) in &work {
             let tell = |news| {
                 let (replica, node, news) = (replica.name.clone(), node.clone(), Some(news));
-                // The caller may have gone.
+                // The caller may have disconnected.
                 let _gone = caller.try_send(Ok(v1::CreateVolumeBackupResponse { replica, node, news }));
             };
             let on_progress = |progress| {
@@ -326,7 +326,7 @@ fn back_up(
     Ok(ReceiverStream::new(answers))
 }
 
-/// The backups of one replica, newest first. Those of a global service are told apart by their nodes.
+/// One replica's backups, newest first. A global service's backups are distinguished by node.
 async fn backups_of(
     leader: &LeaderServices,
     state: &ClusterState,
@@ -356,7 +356,7 @@ async fn restore(
     let node = node.ok_or_else(|| VolumeError::NoNode { name: replica.name.clone() })?;
     check_node(&replica, &node)?;
     leader.volumes.streams.check(node.id, &node.description.name)?;
-    // Also shows that this node can read the backups, before anything is stopped.
+    // This also verifies that the node can read the backups, before anything is stopped.
     let backups = backups_of(leader, state, &replica, Some(node.id)).await?;
     let unknown = || VolumeError::NoBackup { name: replica.name.clone() };
     let backup = choose(backups, &request).ok_or_else(unknown)?;
@@ -388,7 +388,7 @@ async fn restore(
     Ok(ReceiverStream::new(answers))
 }
 
-/// Refuses a node on which the replica could not run afterwards.
+/// Rejects a node on which the replica could not run afterwards.
 fn check_node(replica: &Replica, node: &Node) -> Result<(), VolumeError> {
     let why = match (node.liveness, node.availability) {
         _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => "has a replica of its own",
@@ -401,7 +401,7 @@ fn check_node(replica: &Replica, node: &Node) -> Result<(), VolumeError> {
     Err(VolumeError::Unreachable { node: node.description.name.clone(), why: why.to_owned() })
 }
 
-/// While a recovery is open, no instance starts or stops. A restore that waits for one would wait for the user.
+/// No instance starts or stops while a recovery is open, so a restore that needs this would block until the user acts.
 fn check_recovery(
     state: &ClusterState,
     replica: &Replica,
@@ -429,7 +429,7 @@ fn check_recovery(
     Err(VolumeError::RecoveryOpen { name: replica.name.clone(), why })
 }
 
-/// The newest backup until the given time, or the only one whose id begins as given.
+/// The latest backup up to the requested time, or the only backup whose ID has the requested prefix.
 fn choose(
     mut backups: Vec<v1::VolumeBackup>,
     request: &v1::RestoreVolumeBackupRequest,

@@ -28,15 +28,15 @@ use crate::{
     status::CallError,
 };
 
-/// Messages that wait for a watcher; each contains at most the changes of one command.
+/// Messages buffered for a watcher; each contains at most one command's changes.
 const QUEUE: usize = 64;
-/// Minimum time between two bookmarks for a watcher without relevant changes ...
+/// Minimum interval between bookmarks for a watcher without relevant changes ...
 const BOOKMARK_EVERY: Duration = Duration::from_secs(5);
-/// ... unless there were this many revisions.
+/// ... unless this many revisions have passed.
 const BOOKMARK_AFTER: u64 = 1000;
 /// A watcher that received nothing for this long gets a bookmark, even if there are no new revisions.
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
-/// A master that knows no leader for this long is cut off: it may be missing changes.
+/// After this long without a leader, a master counts as partitioned: it may be missing changes.
 const LEADERLESS_FOR: Duration = Duration::from_secs(10);
 
 pub type Snapshot<'a, M> = Box<dyn Iterator<Item = <M as WatchMessage>::Object> + Send + 'a>;
@@ -148,7 +148,7 @@ impl<T: Topic> Watch<T> {
         }
     }
 
-    /// Runs until the watcher is gone (`None`), or returns the error that ends the watch.
+    /// Runs until the watcher disconnects (`None`), or returns the error that closes the watch.
     async fn tell(&mut self, state: Option<Arc<ClusterState>>, mut feed: Feed) -> Option<CallError> {
         let told = match state {
             Some(state) => self.tell_snapshot(&state).await,
@@ -161,7 +161,7 @@ impl<T: Topic> Watch<T> {
         }
         match self.tell_changes(&mut feed).await {
             Ok(FeedEnd::Closed) => Some(CallError::Stopping),
-            // The watcher has to begin again with the objects that exist.
+            // The watcher must start over with a snapshot.
             Ok(FeedEnd::Replaced) => {
                 Some(CallError::Compacted(Compacted { oldest: self.state.load().revision() }))
             }

@@ -25,15 +25,15 @@ use skein_proto::v1;
 use super::{etag, read, view::parse_etag};
 use crate::{current_call, status::CallError};
 
-/// Largest spec of one service, encoded.
+/// Maximum encoded size of a service spec.
 pub const MAX_SPEC_BYTES: usize = 2 * 1024 * 1024;
-/// Longest `request_id`.
+/// Maximum length of a `request_id`.
 const MAX_REQUEST_ID: usize = 128;
-/// Attempts of one call while other callers create and delete its object at the same time.
+/// Maximum retries of a call whose object other callers concurrently create, change or delete.
 pub const MAX_TURNS: u32 = 4;
-/// How often a command is proposed again because rollouts, the autoscaler or agents changed its object in between.
+/// Maximum retries of a command whose etag became stale because of rollouts, the autoscaler or agents.
 const MAX_RENEWALS: u32 = 3;
-/// A master that is this far behind the leader is cut off.
+/// Timeout for applying a committed write locally. A master that lags further counts as partitioned.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Collects all violations of a request.
@@ -118,7 +118,7 @@ impl Checks {
     }
 }
 
-/// Hashes domain values and not wire messages, because there maps have a fixed order and defaults are filled in.
+/// Hashes domain values rather than wire messages, because their maps are ordered and their defaults are filled in.
 fn fingerprint(body: &impl Serialize) -> u64 {
     rmp_serde::to_vec_named(body).map_or(0, |bytes| fnv1a(&bytes))
 }
@@ -152,7 +152,7 @@ impl Write {
         next
     }
 
-    /// The same write, proposed again with a newer etag. It has its own request id, too.
+    /// The same write, proposed again with a newer etag. It also has its own request ID.
     fn renewal(&self, renewal: u32) -> Self {
         let mut next = self.clone();
         if let Some(request) = next.request.as_mut().filter(|_| renewal > 0) {
@@ -161,7 +161,7 @@ impl Write {
         next
     }
 
-    /// The outcome of the first request with this id, while it is remembered.
+    /// The outcome of the original request with this ID, if it is still retained.
     #[must_use]
     pub fn answered(&self, state: &ClusterState) -> Option<Outcome> {
         self.first(state).map(|(_, outcome, _)| outcome)
@@ -202,7 +202,7 @@ impl Write {
         found.or_else(|error| self.answered(&store.snapshot()).and_then(written).ok_or(error))
     }
 
-    /// [`Write::target`] of a write about a service.
+    /// [`Write::target`] for a write to a service.
     pub async fn service_id(&self, store: &Store, reference: &str) -> Result<ServiceId, CallError> {
         let look = |state: &ClusterState| read::service(state, reference).map(|service| service.id);
         let written = |outcome| if let Outcome::Service(id) = outcome { Some(id) } else { None };
@@ -271,7 +271,7 @@ impl Write {
     }
 }
 
-/// How a caller is named in the log and in events.
+/// The actor that represents a caller in the log and in events.
 pub fn actor(caller: &Caller) -> Actor {
     match caller {
         Caller::User(user) => Actor::Person(user.name.clone()),

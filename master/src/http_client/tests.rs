@@ -8,7 +8,7 @@ use tokio::{
 
 use super::*;
 
-/// Answers one call with these bytes and closes the connection. Returns its address, and the request that it received.
+/// Responds to one request with these bytes and closes the connection. Returns its URL and the request it received.
 async fn server(answer: &'static str) -> (String, JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

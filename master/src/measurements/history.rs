@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 /// The longest range that a query may cover.
 pub const LONGEST_RANGE: Duration = Duration::from_hours(1);
-/// How long a change of the wall clock is reported.
+/// How long a jump of the wall clock is reported.
 const TELL_CLOCK_SET: Duration = Duration::from_mins(15);
 
 /// The leader's recent history of metrics.
@@ -30,7 +30,7 @@ const TELL_CLOCK_SET: Duration = Duration::from_mins(15);
 pub struct MetricHistory {
     store: Mutex<SeriesStore>,
     tally: Mutex<InstanceCounters>,
-    /// The start of the history, and by how much the clock was set at that moment.
+    /// When the history started, and the size of the clock jump that restarted it, if any.
     began: Mutex<(Beginning, Duration)>,
     past: Mutex<Backfill>,
     /// Time of the first recording.
@@ -70,19 +70,19 @@ impl MetricHistory {
         self.began.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long the history has been recorded. While it is short, alerts do not conclude anything from missing samples.
+    /// How long the history has been recording. While it is short, alerts draw no conclusions from missing samples.
     #[must_use]
     pub fn recording_for(&self) -> Duration {
         self.began().0.elapsed()
     }
 
-    /// By how much the clock was set recently.
+    /// The size of a recent jump of the wall clock, or zero.
     pub fn clock_set(&self) -> Duration {
         let (beginning, by) = *self.began();
         if beginning.elapsed() < TELL_CLOCK_SET { by } else { Duration::ZERO }
     }
 
-    /// Starts a new history if the clock was set, because times before and after that are not comparable.
+    /// Resets the history if the wall clock has jumped, because timestamps across the jump are not comparable.
     fn look_at_clock(&self) {
         let mut began = self.began();
         if let Some(by) = began.0.clock_set() {
@@ -98,8 +98,8 @@ impl MetricHistory {
         let now = store.now();
         self.tally.lock().unwrap_or_else(PoisonError::into_inner).look(&store.snapshot());
         let samples = sample(now);
-        // At the first recording some agents have not connected yet. A sum over the others would stay in the history as
-        // a wrong value.
+        // Do not backfill at the first recording: some agents have not connected yet, and a sum over the others would
+        // remain in the history as an incorrect value.
         let first = *self.first.get_or_init(|| now);
         self.lock().record(now, samples);
         if first < now {

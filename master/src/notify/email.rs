@@ -65,14 +65,14 @@ fn message(target: &EmailTarget, notice: &Notice, now: Timestamp) -> Result<Mess
         message = message.to(mailbox(to)?);
     }
     let mut message = message.body(payload::text(notice))?;
-    // Prevents automatic "out of office" answers (RFC 3834).
+    // Prevents automatic out-of-office replies (RFC 3834).
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
     message.headers_mut().insert_raw(HeaderValue::new(automatic, "auto-generated".to_owned()));
     Ok(message)
 }
 
-/// The name with which this machine introduces itself to a mail server. Many servers refuse a short name, so a machine
-/// without a full one uses its address, as RFC 5321 requires.
+/// The name that this machine sends in EHLO. Many servers reject an unqualified name, so a machine without a fully
+/// qualified one uses its address, as RFC 5321 requires.
 fn own_name() -> ClientId {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     if name.trim().contains('.') { ClientId::Domain(name.trim().to_owned()) } else { ClientId::default() }

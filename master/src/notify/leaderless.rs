@@ -24,9 +24,9 @@ use super::Notifier;
 
 /// Delay before the first notification; an election takes only a second or two.
 const TOLD_AFTER: Duration = Duration::from_secs(60);
-/// How long the end is retried for a receiver that cannot be reached.
+/// How long the resolution is retried for an unreachable receiver.
 const OWED_FOR: Duration = Duration::from_hours(24);
-/// Time between two checks, and between two attempts.
+/// Interval between checks, and between retries.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// Runs until `stop`.
@@ -48,7 +48,7 @@ async fn watch(store: Store, notifier: Notifier) {
         outage = Outage::after(outage, has_leader, now);
         let Some(outage) = &mut outage else { continue };
         let notices = outage.notices(store.snapshot().alerts(), &store.status().name, now);
-        // All receivers are notified at the same time, so a slow one does not delay the others.
+        // Notify all receivers concurrently, so that a slow one does not delay the others.
         let told = join_all(notices.iter().map(|notice| notifier.tell(notice, now.time))).await;
         for (notice, result) in notices.iter().zip(told) {
             match result {
@@ -62,19 +62,19 @@ async fn watch(store: Store, notifier: Notifier) {
     }
 }
 
-/// A moment of the monotonic clock, for durations, and of the wall clock, for people.
+/// A point in time on both the monotonic clock, for durations, and the wall clock, for display.
 #[derive(Debug, Clone, Copy)]
 struct Moment {
     instant: Instant,
     time: Timestamp,
 }
 
-/// A period without a leader. It is kept until every notified receiver has been told of its end.
+/// A period without a leader. It is retained until every notified receiver has received the resolution.
 #[derive(Debug)]
 struct Outage {
     since: Moment,
     ended: Option<Moment>,
-    /// Receivers that were notified of the beginning but not of the end, with the time of their last notification.
+    /// Receivers that were sent the alert but not its resolution, with the time of their last notification.
     told: BTreeMap<String, Instant>,
 }
 
@@ -87,7 +87,7 @@ impl Outage {
                 let is_owed = !outage.told.is_empty() && now.instant - ended < OWED_FOR;
                 is_owed.then_some(outage)
             }
-            // A new outage. Receivers that were not told of the last one's end still regard the alert as firing.
+            // A new outage. Receivers that missed the previous resolution still consider the alert to be firing.
             Some(outage) if outage.ended.is_some() => Some(Self { since: now, ended: None, ..outage }),
             goes_on => goes_on,
         }
@@ -104,7 +104,7 @@ impl Outage {
         let names = receivers_of(config, &alert.labels);
         let is_due = |receiver: &&Receiver| match self.told.get(&receiver.name) {
             None => self.ended.is_none() && !is_quiet && names.contains(&receiver.name),
-            // The end is sent even if the alert has been silenced since.
+            // The resolution is sent even if the alert has since been silenced.
             Some(_) if self.ended.is_some() => true,
             Some(last) => {
                 let forgets = matches!(receiver.kind, ReceiverKind::Alertmanager { .. });
@@ -146,7 +146,7 @@ impl Outage {
     }
 }
 
-/// Builds a notification. For a receiver that wants no resolved alerts, the end is a notice without alerts, which sends
+/// Builds a notification. If the receiver does not want resolved alerts, the resolution is an empty notice, which sends
 /// nothing.
 fn notice(receiver: &Receiver, alert: &Alert) -> Notice {
     let is_firing = alert.phase == AlertPhase::Firing;

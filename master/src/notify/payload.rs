@@ -9,7 +9,7 @@ use skein_common::{
 };
 use skein_master_metrics::alerting::{ALERTMANAGER_FORGETS, Notice, NoticeAlert};
 
-/// Go's text for a missing time: the end of an alert that still fires.
+/// Go's zero time, used as the end time of an alert that is still firing.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Serialize)]
@@ -99,7 +99,7 @@ fn began(one: &NoticeAlert) -> Timestamp {
     one.alert.fired_at.unwrap_or(one.alert.since)
 }
 
-/// Alertmanager refuses an alert that ends before it begins.
+/// Alertmanager rejects an alert that ends before it starts.
 fn ended(one: &NoticeAlert) -> Timestamp {
     let began = began(one);
     one.alert.resolved_at.unwrap_or(began).max(began + Duration::from_millis(1))
@@ -153,7 +153,7 @@ pub(super) fn subject(notice: &Notice) -> String {
     subject.chars().filter(|c| !c.is_control()).take(200).collect()
 }
 
-/// A readable text with one paragraph for each alert.
+/// A plain-text body with one paragraph per alert.
 pub(super) fn text(notice: &Notice) -> String {
     let mut text = String::new();
     for one in &notice.alerts {

@@ -16,9 +16,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::blocking;
 
-/// Time between two checks whether a program has ended.
+/// Interval for polling whether the process has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Maximum length of a program's error text.
+/// Maximum number of bytes captured from stderr.
 const MAX_SAID: u64 = 400;
 
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ pub(super) async fn run(
     blocking::run(move || watch(&program, &words, &input, within)).await
 }
 
-/// Resolves the program's path, including links, and checks that it is in the allowed folder.
+/// Resolves the executable's path, following symlinks, and checks that it is in the allowed directory.
 fn allowed(folder: Option<&Path>, command: &[String]) -> Result<PathBuf, ProgramError> {
     let folder = folder.ok_or(ProgramError::NotAllowed)?;
     let program = command.first().cloned().unwrap_or_default();
@@ -75,7 +75,8 @@ fn watch(program: &Path, command: &[String], input: &[u8], within: Duration) -> 
         .spawn()
         .map_err(failed)?;
     let until = Instant::now() + within;
-    // Threads use the pipes, because a program that does not read would block this one. Its end closes both pipes.
+    // Separate threads serve the pipes, because a process that does not read would block this thread. Both pipes close
+    // when it exits.
     let (stdin, stderr) = (child.stdin.take(), child.stderr.take());
     std::thread::scope(|scope| {
         scope.spawn(move || stdin.map(|mut stdin| stdin.write_all(input)));
@@ -99,8 +100,8 @@ fn watch(program: &Path, command: &[String], input: &[u8], within: Duration) -> 
     })
 }
 
-/// Waits for the program's end; returns `None` if it was killed. In both cases no process of its group still holds its
-/// pipes.
+/// Waits for the process to exit; returns `None` if it timed out and was killed. Either way, no process in its group
+/// still holds the pipes.
 fn ended(child: &mut Child, until: Instant) -> std::io::Result<Option<std::process::ExitStatus>> {
     let status = loop {
         match child.try_wait()? {

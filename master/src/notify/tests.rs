@@ -89,7 +89,7 @@ fn a_webhook_gets_alertmanagers_payload() {
     assert_eq!(payload::subject(&notice), "[FIRING:1] NodeDown");
 }
 
-/// Creates a program in the folder that runs `script`.
+/// Creates an executable in `folder` that runs `script`.
 fn program(folder: &std::path::Path, script: &str) -> Vec<String> {
     let path = folder.join("page");
     std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -207,7 +207,7 @@ async fn mail_is_sent_and_passwords_are_not_without_tls() {
         "Subject: [FIRING:1] NodeDown",
         "FIRING NodeDown: Node n1 is down",
         "RESOLVED NodeDown: Node n2 is down",
-        // Fields of RFC 5322 and 2045, without which large providers refuse a message.
+        // Headers from RFC 5322 and RFC 2045, without which large providers reject a message.
         "\r\nFrom: Skein <skein@example.org>\r\n",
         "\r\nTo: a@example.org, b@example.org\r\n",
         "\r\nDate: Mon, 23 Nov 2026 ",

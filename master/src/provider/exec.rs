@@ -26,11 +26,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{MAX_MACHINES, Provider, ProviderContext, ProviderError, check_word, cut};
 
-/// Maximum size of a program's output.
+/// Maximum size of an executable's output.
 const MAX_OUTPUT: u64 = 1 << 20;
-/// Time between two checks whether a program has ended.
+/// Interval for polling whether the process has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Maximum number of programs that run at the same time for one pool.
+/// Maximum number of concurrent processes per pool.
 const MOST_AT_ONCE: usize = 8;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub struct Exec {
     context: ProviderContext,
 }
 
-/// The input of a program.
+/// The JSON input of a provider executable.
 #[derive(Debug, Serialize)]
 struct Request<'a> {
     action: &'static str,
@@ -48,7 +48,7 @@ struct Request<'a> {
     /// For create and delete: the name that the node's agent must have.
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<&'a str>,
-    /// For delete: the id that the program gave the node.
+    /// For delete: the ID that the executable assigned to the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<&'a str>,
     /// For create.
@@ -99,7 +99,7 @@ impl Exec {
         Self { spec: Arc::new(spec.clone()), commands, context }
     }
 
-    /// Runs a program to its end, and returns its output.
+    /// Runs an executable to completion, and returns its output.
     async fn run(&self, command: &[String], request: &Request<'_>) -> Result<String, ProviderError> {
         let folder = self.context.folder.as_ref().ok_or(ProviderError::NoFolder)?;
         let program = command.first().map(String::as_str).unwrap_or_default();
@@ -124,8 +124,7 @@ impl Exec {
         let running = Running::start(&path, started, &input)
             .map_err(|source| ProviderError::Start { program: path.clone(), source })?;
         let within = self.spec.pace.call_timeout();
-        // Run this as a separate task: if the caller goes away first, the program's exit status must still be
-        // collected.
+        // Spawn a separate task, so that the process is reaped even if the caller is canceled first.
         let ended = tokio::spawn(running.end(within)).await;
         ended.map_err(|error| ProviderError::Refused(error.to_string()))?
     }
@@ -221,8 +220,8 @@ fn read(text: &str) -> Result<Vec<Machine>, String> {
     Ok(machines)
 }
 
-/// A running program and its output files. They are files and not pipes, because a process that the program leaves
-/// running would keep a pipe open.
+/// A running process and its output files. Files are used instead of pipes, because a background process that it leaves
+/// behind would keep a pipe open.
 #[derive(Debug)]
 struct Running {
     program: String,
@@ -263,8 +262,7 @@ impl Running {
         }
     }
 
-    /// Kills the whole process group. The child's exit status has not been collected, so its process id cannot have
-    /// been reused.
+    /// Kills the whole process group. The child has not been reaped, so its PID cannot have been reused.
     fn kill(&mut self) {
         if let Some(group) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
             let _ = kill_process_group(group, Signal::KILL);

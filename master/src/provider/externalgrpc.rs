@@ -37,7 +37,7 @@ use tonic::{
 use super::{MAX_MACHINES, Provider, ProviderError, check_word, cut};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest plausible duration. A server that reports more uses another unit.
+/// Longest plausible duration. A server that reports more is using a different unit.
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// The suffix of Kubernetes' names for common GPUs.
 const GPU_SUFFIX: &str = "/gpu";
@@ -255,7 +255,8 @@ fn all(call: &Call, result: Result<(), ProviderError>) -> Failures {
     result.err().map(|error| call.failed(&with_causes(&error))).unwrap_or_default()
 }
 
-/// A Go server that returns a plain error, such as the Cluster Autoscaler's own `ErrNotImplemented`, answers UNKNOWN.
+/// A Go server that returns a plain error, such as the Cluster Autoscaler's own `ErrNotImplemented`, responds with
+/// UNKNOWN.
 fn is_unsupported(status: &Status) -> bool {
     let message = status.message().to_lowercase();
     let says_so =
@@ -263,7 +264,7 @@ fn is_unsupported(status: &Status) -> bool {
     status.code() == Code::Unimplemented || status.code() == Code::Unknown && says_so()
 }
 
-/// For methods that the protocol calls optional: a failure of such a method must not block the pool.
+/// For methods that the protocol marks as optional, whose failure must not block the pool.
 fn is_unsupported_or_unknown(status: &Status) -> bool {
     matches!(status.code(), Code::Unimplemented | Code::Unknown)
 }

@@ -29,7 +29,7 @@ const NEXT: &str = "cluster.key.next-";
 #[derive(Debug, Clone, Default)]
 pub struct KeyFiles {
     pub data_dir: PathBuf,
-    /// The operator's file, from which this master took its key. It is never written.
+    /// The operator-provided file that this master loaded its key from. It is never modified.
     pub given: Option<PathBuf>,
 }
 
@@ -40,22 +40,22 @@ impl KeyFiles {
     /// A file cannot be read.
     pub fn next(&self, unlock: Option<&TokenText>) -> Result<Vec<ClusterKey>, ClusterKeyError> {
         let names = names(&self.data_dir).unwrap_or_default();
-        // A crash can leave an unfinished file.
+        // A crash can leave a partially written file.
         let next = names.iter().filter(|name| name.starts_with(NEXT) && !name.ends_with(".new"));
         next.map(|name| ClusterKey::load_with(&self.data_dir.join(name), unlock)).collect()
     }
 
-    /// Makes the files match the keys that are held. `unlock`: locks the files with it.
+    /// Updates the files to match `ring`, and locks them with `unlock` if it is set.
     ///
     /// # Errors
-    /// The file system reports an error. Each file is as it was, or as it should be.
+    /// On a file system error. Each file is then either unchanged or fully updated.
     pub fn write(&self, ring: &KeyRing, unlock: Option<&TokenText>) -> io::Result<()> {
         let next: Vec<_> = ring.next.iter().map(|held| (next_file(&held.key), &held.key)).collect();
         for (name, key) in &next {
             self.keep(name, key, unlock)?;
         }
         let present = &ring.present.key;
-        // A key that the operator provides is not copied without need.
+        // An operator-provided key is copied only when necessary.
         if self.given_pin() != Some(present.pin())
             || self.data_dir.join(KEY_FILE).exists()
             || unlock.is_some()
@@ -108,7 +108,7 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names.into_iter().filter_map(|name| name.into_string().ok()).collect())
 }
 
-/// Whether the file has this key, and is locked or in plain text as it should be.
+/// Whether the file already contains this key in the expected form, locked or plaintext.
 fn is_kept(path: &Path, key: &ClusterKey, unlock: Option<&TokenText>) -> bool {
     let text = fs::read_to_string(path).unwrap_or_default();
     let kept = match (unlock, LockedKey::parse(&text)) {

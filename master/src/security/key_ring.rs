@@ -14,7 +14,7 @@ use skein_security::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// A cluster key, and how masters connect with it.
+/// A cluster key and its TLS settings for connections between masters.
 #[derive(Debug, Clone)]
 pub struct HeldKey {
     pub key: Arc<ClusterKey>,
@@ -60,18 +60,18 @@ impl KeyRing {
     #[must_use]
     pub fn replaced_by(&self, pin: Digest) -> Option<Self> {
         let present = self.next.iter().find(|held| held.key.pin() == pin)?.clone();
-        // The next replacement may have begun on another master.
+        // Another master may already have started the next rotation.
         let follows = |held: &&HeldKey| held.key.former_pins().next() == Some(pin);
         let next = self.next.iter().filter(follows).cloned().collect();
         Some(Self { present, next })
     }
 
-    /// Keys of connections between masters, the preferred one first.
+    /// The keys accepted on connections between masters, with the preferred key first.
     fn accepted(&self) -> impl Iterator<Item = &HeldKey> {
         std::iter::once(&self.present).chain(&self.next)
     }
 
-    /// What this master tries when it connects to others.
+    /// The TLS clients that this master tries when connecting to other masters.
     #[must_use]
     pub fn clients(&self) -> Vec<TlsClient> {
         self.accepted().map(|held| held.masters.client.clone()).collect()

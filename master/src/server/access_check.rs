@@ -42,9 +42,9 @@ use crate::{
 };
 
 const AUTHORIZATION: &str = "authorization";
-/// The only call that accepts a key which has expired.
+/// The only call that accepts an expired key.
 const RENEW_NODE_KEY: &str = "/skein.v1.JoinService/RenewNodeKey";
-/// Calls that answer with keys or give lasting access.
+/// Calls that return keys or grant lasting access.
 const KEYS: [&str; 6] = [
     "/skein.v1.JoinService/JoinMaster",
     "/skein.v1.AccessService/CreateToken",
@@ -53,14 +53,15 @@ const KEYS: [&str; 6] = [
     "/skein.v1.ClusterKeyService/LockMasters",
     "/skein.v1.ClusterKeyService/StoreClusterKey",
 ];
-/// Unknown tokens and keys that are looked up with the newest state at the same time; others are refused at once.
+/// Maximum concurrent linearizable lookups of unknown tokens and keys. Further ones are rejected immediately.
 const LOOKUPS: usize = 32;
-/// A token can expire while a stream is open, and a full disk can have room again for a cluster key.
+/// Interval between rechecks: a token can expire while a stream is open, and writing a cluster key to a full disk may
+/// succeed later.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// A token may have been created a moment ago on another master.
+/// Timeout for the linearizable read that finds a token that was just created on another master.
 const NEWS_WITHIN: Duration = Duration::from_millis(500);
 
-/// Passes on only calls that are allowed.
+/// Middleware that lets only authorized calls through.
 #[derive(Debug)]
 pub(super) struct AccessCheck {
     store: Store,
@@ -70,14 +71,14 @@ pub(super) struct AccessCheck {
     lookups: Semaphore,
 }
 
-/// What a caller presented.
+/// The credentials that a caller presented.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Credentials {
     Token(Digest),
     Key(Digest),
 }
 
-/// Follows what the cluster stores about access, until `stop`. Other changes of the state do not wake the receivers.
+/// Publishes the cluster's access state until `stop`. Other state changes do not wake the receivers.
 pub async fn follow(store: Store, access: watch::Sender<Arc<AccessState>>, stop: CancellationToken) {
     let mut applied = store.changed();
     while matches!(stop.run_until_cancelled(applied.changed()).await, Some(Ok(()))) {
@@ -181,7 +182,7 @@ impl AccessCheck {
         }
     }
 
-    /// Finds out who calls, and decides whether the caller may make this call.
+    /// Authenticates the caller and authorizes the call.
     async fn admit(
         &self,
         path: &str,
@@ -221,7 +222,7 @@ impl AccessCheck {
             Some(PeerKind::Master) => {
                 return Ok((forward_to_leader::caller(headers).unwrap_or(Caller::Unknown), None));
             }
-            // What is given away here would stay valid after the cluster is secured.
+            // Credentials leaked over plaintext would remain valid after the cluster is secured.
             Some(PeerKind::Plain) if self.security.has_key() && KEYS.contains(&path) => {
                 return Err(AccessError::NotEncrypted);
             }
@@ -250,7 +251,7 @@ impl AccessCheck {
         let token = TokenText::digest_of(text);
         let look = |access: &AccessState| access.user_of(token, self.store.now()).cloned();
         let user = match look(self.store.snapshot().access()) {
-            // Only a text that can be a token is worth asking the leader.
+            // Query the leader only for a well-formed API token.
             None if text.parse::<TokenText>().is_ok_and(|text| text.purpose == Purpose::Api) => {
                 self.find_in_newest(look).await
             }
@@ -259,14 +260,14 @@ impl AccessCheck {
         Ok((Caller::User(user.ok_or(AccessError::InvalidToken)?), Some(Credentials::Token(token))))
     }
 
-    /// Looks something up in the newest state of the cluster, which this master may not have yet.
+    /// Looks something up after a linearizable read, because this master's state may be lagging.
     async fn find_in_newest<T>(&self, look: impl Fn(&AccessState) -> Option<T>) -> Option<T> {
         let _turn = self.lookups.try_acquire().ok()?;
         let _without_leader = timeout(NEWS_WITHIN, self.store.linearize()).await;
         look(self.store.snapshot().access())
     }
 
-    /// Ends the answer when the caller loses access, or gets other rights.
+    /// Closes the response stream when the caller loses access or its permissions change.
     fn until_revoked(
         &self,
         credentials: Credentials,
@@ -279,7 +280,7 @@ impl AccessCheck {
                 (Credentials::Token(token), Caller::User(user)) => {
                     access.user_of(token, store.now()).is_some_and(|now| now == user)
                 }
-                // The node may have renewed its key meanwhile.
+                // The node may have renewed its key in the meantime.
                 (Credentials::Key(_), Caller::Node(node)) => access.node_keys.contains_key(node),
                 _ => false,
             };
@@ -287,7 +288,7 @@ impl AccessCheck {
                 let ended = access.wait_for(|access| !works(access));
                 match timeout(LOOK_EVERY, ended).await.map(|ended| ended.is_ok()) {
                     Ok(true) => return,
-                    // The master is stopping, and ends its streams by itself.
+                    // The master is stopping and will close its streams anyway.
                     Ok(false) => std::future::pending().await,
                     Err(_) => {}
                 }
@@ -307,9 +308,9 @@ fn token(headers: &HeaderMap) -> Result<Option<&str>, AccessError> {
     text.map(Some).ok_or(AccessError::InvalidToken)
 }
 
-/// An answer that ends when its caller loses access.
+/// A response body that closes when its caller loses access.
 struct UntilRevoked {
-    /// `None` after the end.
+    /// `None` after access was revoked.
     body: Option<Body>,
     revoked: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
@@ -329,7 +330,7 @@ impl HttpBody for UntilRevoked {
         }
         this.body = None;
         let mut trailers = HeaderMap::new();
-        // A status of our own always fits into headers.
+        // A status that this master creates always fits into the headers.
         let _ = Status::from(CallError::from(AccessError::Revoked)).add_header(&mut trailers);
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }

@@ -27,12 +27,12 @@ use crate::{current_call::Call, listener::Peer, status::AccessError};
 
 const LOG: &str = "audit.jsonl";
 const STRANGERS: &str = "audit-strangers.jsonl";
-/// At this size a file is renamed to `NAME.1`, which replaces the one before.
+/// At this size a file is rotated to `NAME.1`, replacing the previous one.
 const MAX_BYTES: u64 = 64 << 20;
-/// Maximum size of the lines that wait for the disk, in bytes.
+/// Maximum total size of the buffered lines, in bytes.
 const MAX_WAITING: usize = 1 << 20;
-/// Lines are written together after this time. A busy master writes thousands a second, and would spend a tenth of its
-/// time on writing them one by one.
+/// Lines are batched for this long. A busy master writes thousands per second, and would spend a tenth of its time
+/// writing them individually.
 const GATHER: Duration = Duration::from_millis(50);
 
 /// Writes the audit log. Cheap to clone.
@@ -42,7 +42,7 @@ pub struct Audit(Option<Arc<Files>>);
 #[derive(Debug)]
 struct Files {
     known: Writer,
-    /// Refusals of callers that could not be identified. They must not displace the lines of users.
+    /// Denied calls from unauthenticated clients. They have their own file so that they cannot displace users' lines.
     strangers: Writer,
 }
 
@@ -52,11 +52,11 @@ struct Writer {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Lines on their way to the disk.
+/// The queue of lines waiting to be written.
 #[derive(Debug, Default)]
 struct Waiting {
     lines: Mutex<Lines>,
-    /// Told of the first line, and of the end.
+    /// Notified on the first line of a batch, and on shutdown.
     changed: Condvar,
 }
 
@@ -65,16 +65,16 @@ struct Lines {
     records: Vec<Record>,
     /// Their approximate size in memory.
     bytes: usize,
-    /// Some were lost since the disk was last fast enough.
+    /// Lines have been dropped since the writer last caught up.
     lost: bool,
     has_ended: bool,
 }
 
-/// What a line will say. Calls only collect it, and the thread that writes turns it into text.
+/// The data for one line. Calls only collect it; the writer thread formats it.
 #[derive(Debug)]
 struct Record {
     time: Timestamp,
-    /// `None` = the API has no such call.
+    /// `None` if the API has no such method.
     method: Option<Method>,
     address: Option<IpAddr>,
     object: String,
@@ -88,7 +88,7 @@ enum Ending {
     Refused(Option<String>, &'static str),
 }
 
-/// One line. The names of the fields are part of the product: programs read them.
+/// One line of the log. The field names are a public interface, because other tools parse them.
 #[derive(Debug, Serialize)]
 struct Line {
     time: String,
@@ -113,12 +113,12 @@ impl Audit {
     /// Logs a call that reached a handler. Read-only calls are skipped.
     pub fn answered(&self, method: Method, peer: Option<&Peer>, call: &Call, headers: &HeaderMap) {
         let Some(files) = &self.0 else { return };
-        // An error without an answer is sent in the headers.
+        // An error without a response body is sent in the headers.
         let code = headers.get("grpc-status").map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()));
         let object = call.take_object();
         let is_change = match method.access {
             Access::Deployer | Access::Operator | Access::Admin => true,
-            // Anybody may repeat those that only read, and would displace the other lines.
+            // Skip successful public reads: anyone can flood the log with them and displace other lines.
             Access::Public => code != Code::Ok || !object.is_empty(),
             _ => false,
         };
@@ -146,7 +146,7 @@ impl From<Record> for Line {
                 (caller.unwrap_or_else(|| Caller::Unknown.to_string()), reason.to_owned())
             }
         };
-        // Strangers can invent any path.
+        // Do not log unknown paths, because unauthenticated clients can choose them freely.
         let call = method.map_or("unknown", |method| method.path.trim_start_matches("/skein.v1."));
         Self { time: time.to_string(), user, address, call, object, result }
     }
@@ -171,7 +171,7 @@ impl Drop for Writer {
     fn drop(&mut self) {
         self.waiting.lines.lock().unwrap_or_else(PoisonError::into_inner).has_ended = true;
         self.waiting.changed.notify_one();
-        // It cannot have panicked, and nothing could be done about it.
+        // The thread does not panic, and a panic could not be handled here.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -199,7 +199,7 @@ impl Waiting {
         let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let is_idle = |lines: &mut Lines| lines.records.is_empty() && !lines.has_ended;
         let lines = self.changed.wait_while(lines, is_idle).unwrap_or_else(PoisonError::into_inner);
-        // More lines follow until then, and only the end is told.
+        // Let more lines accumulate. Only shutdown cuts this wait short.
         let gathered = self.changed.wait_timeout_while(lines, GATHER, |lines| !lines.has_ended);
         let (mut lines, _) = gathered.unwrap_or_else(PoisonError::into_inner);
         mem::swap(records, &mut lines.records);
@@ -212,13 +212,13 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// Writes lines until the master ends.
+/// Writes lines until the master stops.
 fn write(path: &Path, mut file: File, waiting: &Waiting) {
     let (mut records, mut text, mut is_failing) = (Vec::new(), Vec::new(), false);
     while waiting.take(&mut records) {
         text.clear();
         for record in records.drain(..) {
-            // Strings are always written to memory.
+            // Serializing strings to memory cannot fail.
             if serde_json::to_writer(&mut text, &Line::from(record)).is_ok() {
                 text.push(b'\n');
             }

@@ -29,10 +29,10 @@ use crate::{
 
 const LOG_FOLDER: &str = "log";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A master that does not answer pings for twice this time is given up.
+/// Keepalive interval and timeout: the connection closes if a master is unresponsive for twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// How long a new master looks for the others.
+/// How long a new master keeps trying to reach the others.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Sources of the cluster key other than the data directory.
@@ -40,9 +40,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 pub struct KeySource {
     /// A file that the operator provides.
     pub file: Option<PathBuf>,
-    /// Makes a key for a new cluster.
+    /// Generates a key for a new cluster.
     pub create: bool,
-    /// Opens the key files of a locked master.
+    /// Decrypts the key files of a locked master.
     pub unlock: Option<TokenText>,
 }
 
@@ -50,7 +50,7 @@ pub struct KeySource {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Join {
     pub token: TokenText,
-    /// `host:port` of the API of at least one master.
+    /// The API address (`host:port`) of at least one master.
     pub addresses: Vec<String>,
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn cluster_key(
         let masters = config.data_dir.join(MASTERS_FILE);
         let saved = fs::create_dir_all(&config.data_dir).and_then(|()| fs::write(&masters, text));
         saved.map_err(|source| StartError::File { path: masters, source })?;
-        // Last, because with the key the token is not used again.
+        // Save the key last, because once it exists the token is not used again.
         key.save(&own)?;
         return Ok((Some(key), answer.cluster_addresses));
     }
@@ -110,8 +110,8 @@ pub(super) async fn cluster_key(
     Ok((None, Vec::new()))
 }
 
-/// The key from the operator's file or the data folder. If the key was replaced since the operator provided the file, the data
-/// folder has the newer one.
+/// Loads the key from the operator-provided file or the data directory. If the key has been rotated since the operator
+/// provided the file, the data directory has the newer key.
 fn existing_key(config: &MasterConfig) -> Result<Option<ClusterKey>, StartError> {
     let own = config.data_dir.join(KEY_FILE);
     let load_own = || ClusterKey::load_with(&own, config.cluster_key.unlock.as_ref());
@@ -159,7 +159,7 @@ fn joined(data_dir: &Path) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Asks the masters for the cluster key until one answers.
+/// Requests the cluster key from each master in turn until one responds.
 async fn ask(join: &Join, name: &str) -> Result<v1::JoinMasterResponse, StartError> {
     let pin = join
         .token
@@ -208,7 +208,7 @@ pub(super) async fn take_part(me: MemberNode, others: Vec<String>, trust: Trust)
                 api_address: me.api_address.clone(),
                 cluster_address: me.cluster_address.clone(),
             };
-            // The others believe a master for whom it calls, so this is the call of an admin.
+            // Masters trust the caller that another master forwards, so this call has admin rights.
             let added =
                 ClusterServiceClient::new(trust.connect_lazy(&endpoint)).add_master(hand_on(request)).await;
             match added {
@@ -235,7 +235,7 @@ pub(super) fn is_tls_only(data_dir: &Path, is_new: bool) -> Result<bool, StartEr
     Ok(data_dir.join(TLS_ONLY_FILE).exists())
 }
 
-/// Remembers across restarts that this master accepts only TLS.
+/// Persists that this master accepts only TLS.
 pub(super) fn require_tls(data_dir: &Path) -> Result<(), StartError> {
     let path = data_dir.join(TLS_ONLY_FILE);
     let written = fs::create_dir_all(data_dir).and_then(|()| fs::write(&path, ""));

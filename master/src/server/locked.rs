@@ -53,7 +53,7 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
         "this master is locked and is waiting for its unlock key. Run on this machine, as root: skein \
          cluster unlock"
     );
-    // Otherwise systemd would stop a master that waits too long.
+    // Otherwise systemd's startup timeout would stop the waiting master.
     systemd::ready();
     let key = unlock.wait_for(Option::is_some).await.ok().and_then(|key| key.clone());
     stop.cancel();
@@ -62,7 +62,7 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
     key.ok_or_else(|| ClusterKeyError::Locked { path }.into())
 }
 
-/// Answers only the call that unlocks the master.
+/// Serves only the call that unlocks the master.
 struct Locked {
     key: LockedKey,
     found: watch::Sender<Option<TokenText>>,

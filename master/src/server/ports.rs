@@ -36,19 +36,19 @@ use crate::{
     security::Security,
 };
 
-/// A peer that answers no pings for the sum of these two is disconnected.
+/// A peer that does not respond to pings within the sum of these two is disconnected.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent calls and streams of one connection.
 const STREAMS_PER_CONNECTION: u32 = 1024;
-/// Calls that may be cancelled before a busy master has looked at them. With the default of 20, a master on an
-/// overloaded machine closed the connection, and with it all other calls on it.
+/// Calls that may be canceled before a busy master has accepted them. With the default of 20, an overloaded master
+/// would close the connection, failing all other calls on it.
 const PENDING_RESETS: usize = 256;
-/// How much a peer may send before we have read it, on one stream and on one connection.
+/// HTTP/2 flow control windows, per stream and per connection.
 const STREAM_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
-/// Maximum size of a request's headers. A request with more is answered with status 431, but only if its headers arrive
-/// in about as many frames as this size takes. Beyond that HTTP/2 closes the connection, and with it every other call.
+/// Maximum size of a request's headers. A larger request receives status 431, but only if its headers arrive in about
+/// as many frames as this size requires. Beyond that, HTTP/2 closes the connection, failing every other call on it.
 const HEADER_BYTES: u32 = 1024 * 1024;
 /// Frame size on the API port. It also applies to header frames.
 pub(super) const API_FRAME_BYTES: u32 = 16 * 1024;
@@ -58,7 +58,7 @@ const CLUSTER_FRAME_BYTES: u32 = 64 * 1024;
 /// How long open calls may continue when stopping.
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
 
-/// What the ports serve, and for how long.
+/// The services, dependencies and shutdown signal that all ports share.
 pub(super) struct Serving {
     pub(super) routes: Routes,
     pub(super) store: Store,
@@ -68,11 +68,11 @@ pub(super) struct Serving {
     pub(super) stop: CancellationToken,
 }
 
-/// What all access checks follow.
+/// The access state that all access checks watch.
 pub(super) struct Access(watch::Receiver<Arc<AccessState>>);
 
 impl Serving {
-    /// Follows what the cluster stores about access.
+    /// Starts the tasks that follow the cluster's access state.
     pub(super) fn follow_access(&self, data_dir: &Path) -> Access {
         let (sender, access) = watch::channel(self.store.snapshot().shared_access());
         self.tracker.spawn(access_check::follow(self.store.clone(), sender, self.stop.clone()).boxed());
@@ -111,7 +111,7 @@ impl Serving {
             async move {
                 stopped.cancelled().await;
                 drain(served).await;
-                // Otherwise clients would find a master that does not run.
+                // Otherwise clients would find a stale socket.
                 let _is_gone = fs::remove_file(path);
             }
             .boxed(),
@@ -130,7 +130,7 @@ impl Serving {
             return serve_raft(self.store.clone(), listener, stop);
         }
         let incoming = listener::accept(listener, Port::Cluster, self.security.clone());
-        // Masters forward calls of their users over this port, where they can say for whom.
+        // Masters forward their users' calls over this port, where the forwarded identity is trusted.
         let routes = self.routes.clone().with(RaftServer::service(self.store.clone()));
         serve(incoming, self.checked(access, routes), CLUSTER_FRAME_BYTES, stop)
     }
@@ -144,7 +144,7 @@ pub fn serve_raft(store: Store, listener: TcpListener, stop: CancellationToken) 
     serve(incoming, status_codes::corrected(routes.into_handler()), CLUSTER_FRAME_BYTES, stop)
 }
 
-/// Opens this master's own socket, which only its own user and root can use.
+/// Binds this master's local socket, which only the master's user and root can use.
 pub(super) fn own_socket(path: &Path) -> Result<UnixListener, StartError> {
     let open = || {
         if let Some(folder) = path.parent() {
@@ -152,7 +152,7 @@ pub(super) fn own_socket(path: &Path) -> Result<UnixListener, StartError> {
         }
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            // A socket of an earlier run, which nothing answers any more.
+            // Any existing socket was left over from an earlier run.
             _ => {}
         }
         let socket = UnixListener::bind(path)?;
@@ -193,7 +193,7 @@ pub(super) fn serve(
     })
 }
 
-/// Adds to each call of a connection what is known about its other end.
+/// Attaches the connection's `Peer` to each of its requests.
 struct CallsOfPeer {
     peer: Peer,
     service: Handler,
@@ -210,7 +210,7 @@ impl Service<Request<body::Incoming>> for CallsOfPeer {
     }
 }
 
-/// After `stop`, takes no more calls and finishes the open ones.
+/// After `stop`, accepts no new calls and completes the calls in flight.
 async fn serve_connection(
     http: http2::Builder<TokioExecutor>,
     link: Link,

@@ -47,7 +47,7 @@ pub(super) fn refuse(status: Status) -> Answer {
 pub(super) struct Routes(BTreeMap<&'static str, Handler>);
 
 impl Routes {
-    /// Adds a server that tonic has generated. Those are always ready for a call.
+    /// Adds a tonic-generated server. These are always ready, so `poll_ready` is not called.
     pub(super) fn with<S>(mut self, server: S) -> Self
     where
         S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
@@ -56,7 +56,7 @@ impl Routes {
         self
     }
 
-    /// Adds a server that is built for its first call. If that fails, all its calls fail.
+    /// Adds a server that is built on its first call. If the build fails, all its calls fail.
     pub(super) fn with_lazy<S>(mut self, build: fn() -> Result<S, Box<dyn Error + Send + Sync>>) -> Self
     where
         S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,

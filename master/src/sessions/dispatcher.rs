@@ -20,11 +20,11 @@ use super::Dispatch;
 pub struct Dispatcher {
     store: Store,
     shared: Dispatch,
-    /// The newest entry of the endpoint book that sessions were told about.
+    /// The latest endpoint book entry that sessions were notified of.
     number: u64,
     /// Every new session starts from a state that contains all changes up to this revision.
     from: Revision,
-    /// When an instance may be stopped only because time has passed.
+    /// When the next drain times out, allowing its instance to be stopped.
     wake_at: Option<Timestamp>,
     /// A recovery is open, so agents have received nothing yet.
     recovers: bool,
@@ -70,7 +70,7 @@ impl Dispatcher {
                         self.from = resume;
                         break;
                     }
-                    // Begins again with everything.
+                    // The state was replaced, so resync everything.
                     Err(FeedEnd::Replaced) => {
                         self.from = Revision(0);
                         break;
@@ -82,7 +82,7 @@ impl Dispatcher {
     }
 
     fn dispatch(&mut self, batches: &[Arc<ChangeBatch>]) {
-        // Balancers receive the present endpoints, which may include later changes than these.
+        // Balancers receive the current endpoints, which may reflect changes after these batches.
         let state = self.store.snapshot();
         let changes = || batches.iter().flat_map(|batch| &batch.changes);
         let number = self.shared.endpoints.lock().write(&state, &touched(&state, changes()));
@@ -90,7 +90,7 @@ impl Dispatcher {
             match change {
                 Change::Instance { instance, deleted: true } => self.shared.drains.lock().forget(instance.id),
                 Change::Instance { instance, .. } => self.look(&state, instance.id, number),
-                // The node's labels may have changed, and they decide which instances are near to it.
+                // The node's labels may have changed, and they determine which instances are near it.
                 Change::Node { node, deleted: false } => self.shared.registry.tell_endpoints_to(node.id),
                 _ => {}
             }
@@ -122,7 +122,7 @@ impl Dispatcher {
         self.release();
     }
 
-    /// Looking at all services after each change of one would cost more than the change.
+    /// Filters changes, because scanning all services after every service change would cost more than the change.
     fn concerns_monitoring(&self, change: &Change) -> bool {
         match change {
             Change::Service { service, deleted } => {
@@ -134,7 +134,7 @@ impl Dispatcher {
         }
     }
 
-    /// Updates the measuring intervals. Sessions are notified if they changed.
+    /// Updates the sampling intervals, and notifies sessions if they changed.
     fn measure(&self, state: &ClusterState) {
         let monitoring = state.monitoring();
         self.shared.monitoring.send_if_modified(|known| {

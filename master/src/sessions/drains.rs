@@ -24,8 +24,7 @@ impl DrainProgress {
         self.drains.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The balancer of this node uses this entry of the endpoint book, and still has requests in flight to these
-    /// instances.
+    /// Records that the node's balancer uses endpoint book entry `number`, and has requests in flight to `busy`.
     pub fn heard(&self, node: NodeId, number: u64, busy: BTreeSet<InstanceId>) {
         self.lock().heard(node, number, busy);
         self.said.notify_one();

@@ -18,21 +18,21 @@ use skein_common::{
 };
 use skein_master_state::recovery::HeldInstance;
 
-/// Agents send their assignments at once. Those of earlier versions never do.
+/// Timeout for an agent's assignments. Agents send them immediately, but earlier versions never do.
 const ASSIGNMENTS_WITHIN: Duration = Duration::from_secs(5);
 
 type Held = BTreeMap<InstanceId, HeldInstance>;
 
-/// What the agents hold, by node.
+/// The instances that the agents have, by node.
 #[derive(Debug, Default)]
 pub struct HeldInstances(Mutex<BTreeMap<NodeId, HeldByNode>>);
 
 #[derive(Debug)]
 struct HeldByNode {
     held: Held,
-    /// Begin of the session.
+    /// When the session started.
     since: Instant,
-    /// The agent has sent the assignments that it follows.
+    /// The agent has sent its current assignments.
     is_complete: bool,
 }
 
@@ -48,14 +48,14 @@ impl HeldInstances {
         self.lock().insert(node, HeldByNode { held, since: Instant::now(), is_complete: false });
     }
 
-    /// The agent reports changes.
+    /// Records changes that the agent reports.
     pub fn report(&self, node: NodeId, reports: &[InstanceReport]) {
         if let Some(known) = self.lock().get_mut(&node) {
             update(&mut known.held, node, reports);
         }
     }
 
-    /// The agent has sent the assignments that it follows.
+    /// Records the agent's current assignments.
     pub fn assigned(&self, node: NodeId, assignments: Vec<Assignment>) {
         let mut all = self.lock();
         let Some(known) = all.get_mut(&node) else { return };
@@ -67,7 +67,7 @@ impl HeldInstances {
         }
     }
 
-    /// The recovery is finished. Returns the last reports of the node.
+    /// Removes the node's entry after the recovery has finished, and returns its last reports.
     pub fn end(&self, node: NodeId) -> Vec<InstanceReport> {
         let held = self.lock().remove(&node).map(|known| known.held).unwrap_or_default();
         let report =
@@ -75,7 +75,7 @@ impl HeldInstances {
         held.into_values().map(report).collect()
     }
 
-    /// The nodes that have had a session, and everything that they hold.
+    /// The nodes that have had a session, and all of their instances.
     #[must_use]
     pub fn all(&self) -> (BTreeSet<NodeId>, Vec<HeldInstance>) {
         let all = self.lock();

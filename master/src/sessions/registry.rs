@@ -18,18 +18,18 @@ use crate::status::SessionError;
 
 /// Maximum number of changed instances that an inbox lists individually.
 const MAX_CHANGED: usize = 1024;
-/// Maximum number of requests for log streams that wait in an inbox.
+/// Maximum number of pending log stream requests in an inbox.
 const MAX_LOGS: usize = 64;
-/// Maximum number of requests for commands that wait in an inbox.
+/// Maximum number of pending exec requests in an inbox.
 const MAX_EXECS: usize = 64;
-/// Maximum number of requests for tasks with volumes that wait in an inbox.
+/// Maximum number of pending volume task requests in an inbox.
 const MAX_VOLUME_TASKS: usize = 16;
 
 /// All sessions of one leader.
 #[derive(Debug, Default)]
 pub struct Registry(Mutex<HashMap<NodeId, Arc<Mailbox>>>);
 
-/// The address of one session.
+/// The handle through which other tasks notify one session.
 #[derive(Debug)]
 pub struct Mailbox {
     pub session: SessionId,
@@ -66,7 +66,7 @@ impl Mailbox {
         Self { session, node, incarnation, balances, runs_volume_tasks: false, inbox, wake }
     }
 
-    /// Sets whether the agent understands requests for tasks with volumes.
+    /// Sets whether the agent supports volume task requests.
     #[must_use]
     pub fn with_volume_tasks(mut self, runs_volume_tasks: bool) -> Self {
         self.runs_volume_tasks = runs_volume_tasks;

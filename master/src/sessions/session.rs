@@ -47,11 +47,11 @@ use crate::{
 
 /// Timeout for the agent's Hello.
 const HELLO_WITHIN: Duration = Duration::from_secs(5);
-/// Number of missed heartbeats after which a session ends.
+/// Number of missed heartbeats after which a session is closed.
 const MISSED: u32 = 3;
-/// Agents connect again at this interval after the cluster key was replaced.
+/// Average interval between agent reconnections after the cluster key is rotated.
 const PER_AGENT: Duration = Duration::from_millis(10);
-/// Maximum length of a text in a report, because it is written to the log.
+/// Maximum length of a string in a report, because reports are written to the Raft log.
 const MAX_TEXT_BYTES: usize = 4096;
 
 type Inbound = Streaming<v1::SessionRequest>;
@@ -86,23 +86,23 @@ struct Session<'a> {
     entry: Entry,
     told: SentAssignments,
     told_endpoints: ToldEndpoints,
-    /// The agent can join a set of assignments that comes in several parts.
+    /// The agent can reassemble a set of assignments that is sent in several parts.
     joins_parts: bool,
-    /// The measuring intervals.
+    /// The sampling intervals.
     monitoring: watch::Receiver<Arc<Monitoring>>,
     /// The entry of the endpoint book that the agent's balancer uses.
     heard_number: u64,
     interval: Duration,
     last_heard: Instant,
-    /// The agent's last heartbeat said that its container engine does not answer.
+    /// The agent's last heartbeat reported an unresponsive container engine.
     engine_silent: bool,
-    /// A recovery is open: the agent gets no assignments and no endpoints, and goes on with those that it has.
+    /// A recovery is open: the agent receives no assignments or endpoints, and keeps using the ones it has.
     recovers: bool,
-    /// The agent's own assignments come in parts.
+    /// Reassembles the assignments that the agent sends in parts.
     assigned: Joiner<v1::AssignmentSet>,
 }
 
-/// The node's place in the registry, which is released whenever the session ends.
+/// The session's registration, which is removed on drop however the session closes.
 struct Entry {
     dispatch: Dispatch,
     measurements: Measurements,
@@ -240,7 +240,8 @@ impl<'a> Session<'a> {
         self.report(hello.instances.into_iter().chain(gone)).await
     }
 
-    /// A token for an agent without a key, while the cluster is being secured. With it the agent gets one by itself.
+    /// A join token for an agent without a key, while the cluster is migrating to TLS. The agent uses it to obtain a
+    /// key automatically.
     async fn join_token(&self, hello: &Hello) -> String {
         let (store, security) = (&self.context.store, &self.context.security);
         if !(hello.takes_token && security.accepts_plain()) {
@@ -248,12 +249,13 @@ impl<'a> Session<'a> {
         }
         let tokens = JoinTokens::new(store.clone(), security.clone());
         let note = "a node of a cluster that is being secured";
-        // Without a token the agent goes on as before, and gets one in its next session.
+        // Without a token the agent continues unchanged, and receives one in its next session.
         let token = tokens.for_node(&hello.description.name, note).await;
         token.map(|token| token.to_string()).unwrap_or_default()
     }
 
-    /// Removed nodes whose containers are still on this agent's engine. A restored state may not know them yet.
+    /// Removed nodes whose containers are still on this agent's engine. Empty during a recovery, because a restored
+    /// state may lack nodes that were never removed.
     fn removed_neighbours(&self, hello: &Hello) -> Vec<String> {
         if self.recovers {
             return Vec::new();
@@ -310,8 +312,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Resolves when the agent shall connect again, because it learns the new cluster key only from a new connection. Not all
-    /// agents do so at the same time.
+    /// Resolves when the agent should reconnect, because it learns of the new cluster key only from a new connection.
+    /// Jitter keeps the agents from reconnecting all at the same time.
     fn key_replaced(&self) -> impl Future<Output = ()> + use<> {
         let replaced = self.context.security.key_replaced();
         let agents = u32::try_from(self.context.dispatch.registry.len()).unwrap_or(u32::MAX);
@@ -407,7 +409,7 @@ impl<'a> Session<'a> {
             .into_iter()
             .map(|report| Report { node, instance: report.instance, news: shortened(report.news) })
             .collect();
-        // Waits while the observer is behind. Meanwhile the agent's messages are not read either.
+        // Blocks while the observer is behind, which also stops reading the agent's messages.
         if self.context.receivers.observer.send(reports).await {
             Ok(())
         } else {
@@ -461,7 +463,7 @@ impl<'a> Session<'a> {
         }
         self.recovers = false;
         self.tell_everything().await?;
-        // The state did not know the adopted instances when the agent reported them.
+        // The adopted instances were not in the state when the agent reported them, so report them again.
         let reports = self.context.dispatch.holdings.end(self.entry.mailbox.node);
         self.report(reports).await
     }
@@ -490,8 +492,8 @@ impl<'a> Session<'a> {
         state.node(self.entry.mailbox.node).map(|node| node.all_labels()).unwrap_or_default()
     }
 
-    /// Sends a large full set in parts that the agent joins, and a large difference as several differences, which every
-    /// agent understands.
+    /// Sends a large full set in parts that the agent reassembles, and a large diff as several diffs, which every agent
+    /// supports.
     async fn tell(&mut self, update: AssignmentUpdate) -> Result<(), End> {
         match Message::from(&update) {
             Message::Set(set) => self.send_in_parts(set, Message::Set).await,
@@ -536,7 +538,7 @@ fn instance_id(text: &str) -> Result<InstanceId, InvalidMessage> {
     })
 }
 
-/// Shortens long texts, because the reports of many agents share a command.
+/// Truncates long strings, because the reports of many agents share one command.
 fn shortened(mut news: News) -> News {
     if let News::Observed(observed) = &mut news {
         for text in [&mut observed.message, &mut observed.container_id] {

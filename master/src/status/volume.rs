@@ -27,7 +27,7 @@ pub enum VolumeError {
     Failed {
         node: String,
         reason: String,
-        /// The agent has changed no volume.
+        /// The agent did not modify any volume.
         unchanged: bool,
     },
     #[error("the connection to {node} was lost, which aborted the task: run the command again")]

@@ -18,13 +18,13 @@ use crate::{
     status::CallError,
 };
 
-/// Timeout for the first message of the agent.
+/// Timeout for the agent's first message.
 const SAID_WITHIN: Duration = Duration::from_secs(5);
-/// An agent that tells nothing for this long is gone.
+/// An agent that sends nothing for this long is considered lost.
 const SILENT: Duration = Duration::from_secs(60);
 
 type Order = Result<v1::ServeVolumeTaskResponse, Status>;
-/// Receives how far a task is.
+/// A callback that receives a task's progress.
 pub type OnProgress<'a> = &'a (dyn Fn(v1::VolumeProgress) + Send + Sync);
 
 /// An agent's stream for one task.
@@ -34,7 +34,7 @@ pub struct AgentTask {
     orders: mpsc::Sender<Order>,
 }
 
-/// The tasks with volumes that the leader gives to agents.
+/// The volume tasks that the leader assigns to agents.
 pub type VolumeStreams = AgentStreams<AgentTask>;
 
 impl VolumeStreams {
@@ -95,7 +95,7 @@ impl VolumeStreams {
         let requested = self.request(Some(node), ask).map_err(unreachable)?;
         let opened = requested.opened().await.map_err(unreachable)?;
         let AgentTask { mut said, orders } = opened;
-        // The queue is empty, so this fails only when the agent has gone, which the next read shows.
+        // The queue is empty, so this fails only if the agent has disconnected, which the next read detects.
         let _ = orders.send(Ok(v1::ServeVolumeTaskResponse { task: Some(task) })).await;
         loop {
             let message = timeout(SILENT, said.message()).await.ok().and_then(Result::ok).flatten();

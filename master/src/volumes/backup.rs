@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{LeaderVolumes, OnProgress, Replica, VolumeError, id_text, repository::repository, shortened};
 
-/// Old backups of a service are deleted this often.
+/// Interval at which a service's old backups are pruned.
 const PRUNE_EVERY: Duration = Duration::from_hours(24);
 
 impl LeaderVolumes {
@@ -30,7 +30,7 @@ impl LeaderVolumes {
         let done = self.try_back_up(replica, on_progress).await;
         let change = match &done {
             Ok(_) => VolumeChange::BackedUp { at },
-            // The next leader makes it.
+            // The next leader takes the backup.
             Err(VolumeError::Stopping) => return done,
             Err(error) => VolumeChange::BackupFailed { reason: shortened(&error.to_string()) },
         };
@@ -77,7 +77,7 @@ impl LeaderVolumes {
         let task = v1::VolumeTask { repository: Some(repository), task: Some(task) };
         let _shared = self.repository.read().await;
         let node_name = state.node_name(node);
-        // Before anything is stopped.
+        // Check the node before anything is stopped.
         self.streams.check(node, &node_name)?;
         let backup = self.streams.run(node, &node_name, task, on_progress);
         let result = if method == BackupMethod::Stop {
@@ -88,7 +88,7 @@ impl LeaderVolumes {
         new_backup(result, &node_name)
     }
 
-    /// Stops the replica for the time of a backup, whatever becomes of it.
+    /// Stops the replica for the duration of a backup, and releases it whether or not the backup succeeds.
     async fn while_stopped<T>(
         &self,
         replica: &Replica,
@@ -140,8 +140,8 @@ impl LeaderVolumes {
         self.run_prune(node, task).await;
     }
 
-    /// Deletes what copies of volumes have left in the repository, unless that was done within a day. A cluster that
-    /// copies volumes need not have a schedule for backups.
+    /// Deletes what volume copies have left in the repository, at most once a day. This is separate from `prune`
+    /// because a cluster may copy volumes without having a backup schedule.
     pub async fn prune_copies(&self, node: NodeId) {
         if self.begins_to_prune(None) {
             self.run_prune(node, v1::PruneVolumeBackups::default()).await;
@@ -174,7 +174,7 @@ impl LeaderVolumes {
     }
 }
 
-/// The backup that an agent has made.
+/// Extracts the backup that an agent has taken from its result.
 pub(super) fn new_backup(result: v1::VolumeTaskResult, node: &str) -> Result<v1::VolumeBackup, VolumeError> {
     let unnamed = || {
         let (node, reason) = (node.to_owned(), "no backup was reported".to_owned());
@@ -183,12 +183,12 @@ pub(super) fn new_backup(result: v1::VolumeTaskResult, node: &str) -> Result<v1:
     result.backups.into_iter().next().ok_or_else(unnamed)
 }
 
-/// Whether the cluster uses backups of volumes.
+/// Whether the cluster uses volume backups.
 fn uses_backups(state: &ClusterState, replica: &Replica) -> bool {
     replica.service.spec.backup.is_some() || state.settings().config.volume_backups.location.is_some()
 }
 
-/// What the agent does for the consistency of the content.
+/// How the agent keeps the backup's content consistent.
 fn consistency(method: &BackupMethod) -> Option<Consistency> {
     let program = |command: &Vec<String>| v1::ContainerProgram { command: command.clone() };
     match method {

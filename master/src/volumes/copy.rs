@@ -13,16 +13,16 @@ use super::{
     LeaderVolumes, OnProgress, Replica, Turn, VolumeError, backup::new_backup, repository::repository,
 };
 
-/// What is copied, and where.
+/// The source and destination of a volume copy.
 #[derive(Debug, Clone)]
 pub struct CopyOrder {
-    /// The node that has the volume.
+    /// The source node.
     pub from: NodeId,
     pub volume: String,
-    /// The node that gets the new volume.
+    /// The destination node.
     pub to: NodeId,
     pub new_volume: String,
-    /// Also while a running container uses the volume.
+    /// Copy even while a running container uses the volume.
     pub while_used: bool,
 }
 
@@ -40,7 +40,8 @@ impl LeaderVolumes {
         if exists { Err(VolumeError::Exists { node, volume }) } else { Ok(()) }
     }
 
-    /// Carries out the order. `on_saved` and `on_written` receive how much of the two volumes has been read and written.
+    /// Performs the copy. `on_saved` receives the progress of reading the source, and `on_written` the progress of
+    /// writing the new volume.
     pub async fn copy(
         &self,
         order: &CopyOrder,
@@ -83,7 +84,7 @@ impl LeaderVolumes {
         new_backup(result, &self.store.snapshot().node_name(order.from))
     }
 
-    /// Keeps the replicas whose data is in the volume from being restored while it is read.
+    /// Locks the replicas that use the volume, so that they are not restored while it is being read.
     fn turns(&self, order: &CopyOrder) -> Result<Vec<Turn<'_>>, VolumeError> {
         let state = self.store.snapshot();
         let users = state.volume_users(order.from).remove(&order.volume).unwrap_or_default();
@@ -98,7 +99,7 @@ impl LeaderVolumes {
         let task = || Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id: backup_id.to_owned() });
         let mut deleted = self.run_copy(order.from, task(), &|_| {}).await;
         if deleted.is_err() && order.to != order.from {
-            // Any node can do it, and the first one may be lost or busy.
+            // Any node can delete it, and the source node may be lost or busy.
             deleted = self.run_copy(order.to, task(), &|_| {}).await;
         }
         deleted.map(drop).inspect_err(|error| {

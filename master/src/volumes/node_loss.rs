@@ -31,7 +31,7 @@ impl LeaderVolumes {
         let state = self.store.snapshot();
         let is_told = state.backups_of(service, slot).failed_restore != before;
         let waits = state.home(service, slot) == Some(lost.home);
-        // The next leader continues what this one has to stop.
+        // After `Stopping`, the next leader resumes the move, so no failure is recorded.
         if let Err(error) = &moved
             && *error != VolumeError::Stopping
             && waits
@@ -43,7 +43,8 @@ impl LeaderVolumes {
         moved
     }
 
-    /// The newest backup. The repository may lack the one that the state knows, for example after a change of its place.
+    /// Builds the order for the latest backup in the repository. The backup recorded in the state may be missing there,
+    /// for example after the repository's location has changed.
     async fn order(
         &self,
         replica: &Replica,

@@ -10,10 +10,10 @@ use skein_proto::v1;
 use super::VolumeError;
 use crate::security::Security;
 
-/// The repository of the cluster.
+/// The cluster's backup repository.
 ///
 /// # Errors
-/// What is missing, with the command that sets it.
+/// Describes the missing setting or secret, and the command that sets it.
 pub fn repository(state: &ClusterState, security: &Security) -> Result<v1::VolumeRepository, VolumeError> {
     let config = &state.settings().config.volume_backups;
     let location = config.location.clone().ok_or(VolumeError::NoRepository)?;
@@ -43,8 +43,8 @@ fn s3(
     })
 }
 
-/// The newest version of a secret, without the line feed at its end that most editors and programs write. restic reads a
-/// file with a password in the same way.
+/// The latest version of a secret, without the trailing newline that most editors and tools write. restic reads
+/// password files in the same way.
 fn secret(
     state: &ClusterState,
     security: &Security,

@@ -19,10 +19,10 @@ use super::{LeaderVolumes, OnProgress, Replica, VolumeError, id_text, repository
 
 /// How much longer than its grace period a replica may take to stop.
 const STOPPED_WITHIN: Duration = Duration::from_mins(2);
-/// How long a replica may take to become ready on its new node, before a program in it reads the backup.
+/// How long a replica may take to become ready on its new node, before its load command reads the backup.
 const READY_WITHIN: Duration = Duration::from_mins(10);
 
-/// Which backup a replica gets, and where.
+/// Which backup to restore to a replica, and on which node.
 #[derive(Debug, Clone)]
 pub struct RestoreOrder {
     pub replica: Replica,
@@ -37,7 +37,7 @@ pub struct RestoreOrder {
 }
 
 impl LeaderVolumes {
-    /// Carries out the order. Returns volumes with the content that was replaced.
+    /// Performs the restore. Returns the volumes that hold the replaced content.
     pub async fn restore(
         &self,
         order: &RestoreOrder,
@@ -47,13 +47,13 @@ impl LeaderVolumes {
         self.carry_out(order, on_progress).await
     }
 
-    /// Like `restore`, for a caller that has the turn.
+    /// Like `restore`, for a caller that already holds the replica's `Turn`.
     pub(super) async fn carry_out(
         &self,
         order: &RestoreOrder,
         on_progress: OnProgress<'_>,
     ) -> Result<Vec<String>, VolumeError> {
-        // Waits before anything is stopped.
+        // Wait for the repository before anything is stopped.
         let _shared = self.repository.read().await;
         if order.volumes.is_empty() {
             return self.load(order, on_progress).await;
@@ -73,7 +73,8 @@ impl LeaderVolumes {
         self.write_volumes(order, true, &|_| {}).await.map(drop)
     }
 
-    /// The replica is stopped, or about to stop. `is_repeated`: an earlier leader may have replaced some of the volumes.
+    /// Requires a replica that is stopped or stopping. `is_repeated` means that a previous leader may already have
+    /// replaced some volumes.
     async fn write_volumes(
         &self,
         order: &RestoreOrder,
@@ -104,7 +105,7 @@ impl LeaderVolumes {
                 let reason = shortened(&error.to_string());
                 let is_elsewhere = replica.node(&self.store.snapshot()) != Some(*node);
                 let unchanged = is_elsewhere || (!is_repeated && keeps_volumes(&error));
-                // If this fails, the restore begins again (`schedule.rs`).
+                // If this fails, `schedule.rs` restarts the restore.
                 let _unrecorded =
                     self.record(replica, VolumeChange::RestoreFailed { reason, unchanged }).await;
                 Err(error)
@@ -112,7 +113,8 @@ impl LeaderVolumes {
         }
     }
 
-    /// Lets a program in the container read the backup. A replica that moves starts empty on its new node first.
+    /// Restores a dump by running the load command in the container. A replica that moves first starts with empty
+    /// volumes on its new node.
     async fn load(
         &self,
         order: &RestoreOrder,
@@ -134,7 +136,7 @@ impl LeaderVolumes {
         self.read(replica, backup.clone(), on_progress).await
     }
 
-    /// Lets a replica read its backup that moved without its data, and has become ready since.
+    /// Loads the backup into a replica that moved without its data and has since become ready.
     pub async fn read_backup(&self, replica: &Replica) -> Result<(), VolumeError> {
         let _turn = self.turn(replica, replica.node(&self.store.snapshot()))?;
         let (service, slot) = replica.key();
@@ -143,7 +145,7 @@ impl LeaderVolumes {
         self.read(replica, backup, &|_| {}).await.map(drop)
     }
 
-    /// Lets the program in the running container read the backup.
+    /// Runs the load command in the running container.
     async fn read(
         &self,
         replica: &Replica,
@@ -160,7 +162,7 @@ impl LeaderVolumes {
         };
         let done = done.await;
         let (service, slot) = replica.key();
-        // The next leader begins again.
+        // After `Stopping`, the next leader restarts the load.
         let has_ended = !matches!(done, Err(VolumeError::Stopping));
         if has_ended && self.store.snapshot().backups_of(service, slot).lacks_data() {
             let problem = done.as_ref().err().map(|error| shortened(&error.to_string())).unwrap_or_default();
@@ -181,7 +183,7 @@ impl LeaderVolumes {
         Ok(self.streams.run(node, &state.node_name(node), task, on_progress).await?.moved_aside)
     }
 
-    /// Lets a replica of which this is known run with the volumes as they are.
+    /// Lets the replica run with its volumes as they are, if its backup state satisfies `is_known`.
     pub async fn release(
         &self,
         replica: &Replica,
@@ -215,7 +217,7 @@ impl LeaderVolumes {
     }
 }
 
-/// The program of the service that reads a backup.
+/// The service's command for loading a dump.
 fn loader(replica: &Replica) -> Result<v1::ContainerProgram, VolumeError> {
     match replica.service.spec.backup.as_deref().map(|policy| &policy.method) {
         Some(BackupMethod::Dump { load, .. }) => Ok(v1::ContainerProgram { command: load.clone() }),
@@ -223,13 +225,13 @@ fn loader(replica: &Replica) -> Result<v1::ContainerProgram, VolumeError> {
     }
 }
 
-/// Whether a restore that failed like this has changed no volume.
+/// Whether a restore that failed with this error left all volumes unchanged.
 const fn keeps_volumes(error: &VolumeError) -> bool {
     match error {
         VolumeError::Failed { unchanged, .. } => *unchanged,
-        // The agent may have been at the end of the task.
+        // The agent may have been about to finish the task.
         VolumeError::Lost { .. } => false,
-        // The agent has not got the task.
+        // The agent never received the task.
         _ => true,
     }
 }

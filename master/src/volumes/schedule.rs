@@ -26,14 +26,14 @@ use crate::{
     volumes::{LeaderVolumes, Replica, RestoreOrder, VolumeError},
 };
 
-/// Backups at the same time. They share the repository, and the network to it.
+/// Maximum number of concurrent backups. They share the repository and its network bandwidth.
 const AT_ONCE: usize = 4;
-/// Time between two looks at an unchanged state.
+/// Interval between checks while the state is unchanged.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// Shortest time between two looks.
+/// Minimum interval between checks.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Replicas at work, each with the node that works with their volumes.
+/// Replicas with a volume task in progress, each with the node that runs it.
 type Busy = BTreeMap<(ServiceId, Slot), Option<NodeId>>;
 
 /// Runs until this master loses leadership.
@@ -52,9 +52,9 @@ pub async fn run(store: Store, volumes: Arc<LeaderVolumes>, tasks: TermTasks) {
     }
 }
 
-/// Starts everything that has to be done now.
+/// Starts all work that is due.
 fn look(store: &Store, volumes: &Arc<LeaderVolumes>, tasks: &TermTasks) {
-    // First, because a restore that ends after this is no longer in the state.
+    // Read this before the state, so that a restore that has just finished is not seen as interrupted.
     let busy = volumes.busy();
     let state = store.snapshot();
     continue_work(&state, &busy, volumes, tasks);
@@ -63,7 +63,7 @@ fn look(store: &Store, volumes: &Arc<LeaderVolumes>, tasks: &TermTasks) {
     begin_due(&state, store, nodes, volumes, tasks);
 }
 
-/// Moves replicas to nodes that have no other work with volumes.
+/// Moves the replicas of lost nodes to nodes that have no other volume task.
 fn leave_lost_nodes(
     state: &ClusterState,
     store: &Store,
@@ -92,7 +92,7 @@ fn leave_lost_nodes(
     }
 }
 
-/// Starts backups on nodes that have none under way.
+/// Starts due backups on nodes that have none in progress.
 fn begin_due(
     state: &ClusterState,
     store: &Store,
@@ -121,7 +121,7 @@ fn begin_due(
     }
 }
 
-/// Lets replicas run that were stopped for a backup, and continues restores that have not ended.
+/// Releases replicas that were stopped for a backup, and resumes unfinished restores.
 fn continue_work(state: &ClusterState, busy: &Busy, volumes: &Arc<LeaderVolumes>, tasks: &TermTasks) {
     for (service, slot, cause) in state.stopped_slots() {
         if busy.contains_key(&(service, slot)) {
@@ -146,7 +146,7 @@ fn continue_work(state: &ClusterState, busy: &Busy, volumes: &Arc<LeaderVolumes>
                     }
                 });
             }
-            // Its node is not connected yet, or a user decides.
+            // Its node is not connected yet, or the restore failed and needs a user's decision.
             StopCause::Restore { .. } => {}
         }
     }
@@ -164,7 +164,7 @@ fn continue_work(state: &ClusterState, busy: &Busy, volumes: &Arc<LeaderVolumes>
 }
 
 fn tell(replica: &Replica, error: &VolumeError, task: &'static str) {
-    // Another task works with these volumes, or the next leader will.
+    // Another task is using these volumes, or the next leader will continue.
     if !matches!(error, VolumeError::Busy { .. } | VolumeError::Stopping) {
         let (replica, error) = (&replica.name, error as &dyn std::error::Error);
         tracing::warn!(replica, task, error, "a volume task failed");

@@ -12,7 +12,7 @@ const OTHER_REGION: &str = "the bucket is in another region: set backup-region";
 const CLOCK: &str = "the clocks of the server and this master differ: correct the one that is wrong";
 const SERVER: &str = "check the S3 server's log";
 const ENDPOINT: &str = "check backup-endpoint, and the network between this master and the server";
-/// Files that are named when another one is missing.
+/// Number of existing files that the error for a missing file lists.
 const NAMED_FILES: usize = 3;
 
 /// Why a call to a bucket failed.
@@ -20,14 +20,14 @@ const NAMED_FILES: usize = 3;
 #[error("{folder}: {cause}; {advice}")]
 pub struct BucketError {
     folder: String,
-    /// The server's name of the error, such as `NoSuchBucket`.
+    /// The S3 error code, such as `NoSuchBucket`.
     code: String,
     cause: String,
     advice: String,
     may_pass: bool,
 }
 
-/// The body of an answer with an error status.
+/// The body of an error response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Explanation {
@@ -36,7 +36,7 @@ struct Explanation {
 }
 
 impl BucketError {
-    /// Whether the same call may succeed a little later.
+    /// Whether the error is transient, so that a retry may succeed.
     pub(super) const fn may_pass(&self) -> bool {
         self.may_pass
     }
@@ -77,7 +77,7 @@ impl BucketError {
         Self { advice: "correct backup-endpoint".to_owned(), ..Self::new(folder, cause) }
     }
 
-    /// `files`: those that exist, in the order of their names.
+    /// `files` are the existing files, sorted by name.
     pub(super) fn missing(
         folder: &BucketFolder,
         file: &str,
@@ -109,7 +109,7 @@ fn advice(status: u16, code: &str, message: &str) -> &'static str {
         }
         "ExpiredToken" => "use keys that do not expire",
         "RequestTimeTooSkewed" | "RequestExpired" => CLOCK,
-        // A signed URL that is too old or too new is refused with a general code.
+        // A signed URL that is expired or not yet valid is rejected with a generic code.
         "AccessDenied" if message.contains("expired") || message.contains("not yet valid") => CLOCK,
         "AccessDenied" => {
             "allow this access key to list the bucket, and to read, write and delete its objects"

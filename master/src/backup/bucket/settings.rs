@@ -77,7 +77,7 @@ pub(super) fn check(
     else {
         return Err(wrong);
     };
-    // With the name in the path, and not in the host, because all servers understand that.
+    // Use path-style URLs rather than virtual-hosted ones, because all servers support them.
     let bucket = endpoint.parse().ok().and_then(|url| Bucket::new(url, UrlStyle::Path, name, region).ok());
     let bucket =
         bucket.ok_or_else(|| vec![format!("backup-endpoint: {endpoint:?} is not a valid server URL")])?;

@@ -58,7 +58,7 @@ fn check(answer: Result<u64, NoNumber>, expected: Result<u64, &str>, body: &str)
     }
 }
 
-/// Answers every connection with `answer`, and reports the first line of each request.
+/// Responds to every connection with `answer`, and reports the first line of each request.
 async fn serve(answer: Option<&'static str>) -> (String, tokio::sync::mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -11,7 +11,7 @@ use skein_common::{
     instance::{Instance, Phase, Progress, Slot},
 };
 
-/// The properties of an instance that matter for the choice.
+/// The properties of an instance that the selection depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct Candidate {
     slot: Slot,
@@ -32,7 +32,7 @@ impl From<&Instance> for Candidate {
 }
 
 impl Candidate {
-    /// How many of its containers have started. The container of the present attempt may not have started yet.
+    /// How many of its containers have started. The current attempt's container may not have started yet.
     fn containers(&self) -> u32 {
         let phase = self.progress.phase;
         let has_started = phase >= Phase::Starting && phase != Phase::Rejected;
@@ -53,8 +53,7 @@ pub struct Choice {
     pub previous: bool,
 }
 
-/// Chooses the streams. With `previous` these are the earlier containers of running instances, and the replaced
-/// instances.
+/// Selects the streams. With `previous`, these are the earlier containers of running instances, and replaced instances.
 pub fn choose(candidates: &[Candidate], previous: bool) -> Vec<Choice> {
     let mut slots = BTreeMap::<Slot, Vec<usize>>::new();
     for (position, candidate) in candidates.iter().enumerate() {
@@ -65,7 +64,7 @@ pub fn choose(candidates: &[Candidate], previous: bool) -> Vec<Choice> {
         slot.sort_by_key(|position| candidates[*position].created);
         let runs = slot.iter().any(|position| candidates[*position].is_running());
         let last_with_output = slot.iter().rfind(|position| candidates[**position].containers() > 0);
-        // If no instance has output, the newest one reports why.
+        // If no instance has output, select the latest one so that it reports why.
         let last = last_with_output.or(slot.last()).copied();
         for position in slot {
             let candidate = &candidates[position];
@@ -83,7 +82,7 @@ pub fn choose(candidates: &[Candidate], previous: bool) -> Vec<Choice> {
 mod tests {
     use super::*;
 
-    /// Returns the positions of the chosen instances; `p` marks the container before the newest.
+    /// Returns the positions of the selected instances; `p` marks the previous container.
     fn chosen(instances: &[(u32, Phase, u32)], previous: bool) -> String {
         let candidate = |(created, (slot, phase, attempt)): (u64, &(u32, Phase, u32))| Candidate {
             slot: Slot::Number(*slot),

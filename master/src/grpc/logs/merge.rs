@@ -21,7 +21,7 @@ use super::Line;
 /// How long a line waits for instances without output.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
-    /// For the first line of an instance, which its agent has to fetch.
+    /// The wait for an instance's first line, which its agent has to fetch.
     pub first: Duration,
     pub next: Duration,
 }
@@ -59,7 +59,7 @@ impl Ord for Head {
 struct Source {
     number: u64,
     lines: mpsc::Receiver<Line>,
-    /// Until then, lines of other sources wait for the next line of this one.
+    /// Until this deadline, lines from other sources wait for this source's next line.
     awaited_until: Instant,
 }
 
@@ -82,7 +82,7 @@ impl Merge {
         }));
     }
 
-    /// When the first line in order may be passed on; `None` if there is no line.
+    /// When the earliest line may be emitted; `None` if there is no line.
     fn due(&self) -> Option<Instant> {
         self.heads.peek()?;
         Some(self.awaited.last().map_or_else(Instant::now, |(until, _)| *until))
@@ -118,7 +118,7 @@ pub async fn run(
                         let key = (at.seconds, at.nanos, source.number);
                         merge.heads.push(Reverse(Head { key, line, source }));
                     }
-                    // An error has no time, so it is passed on at once.
+                    // An error has no timestamp, so it is forwarded immediately.
                     Some(other) => {
                         let is_last = other.is_err();
                         if caller.send(other).await.is_err() || is_last {

@@ -27,11 +27,11 @@ pub(super) async fn copy(
     let volumes = leader.volumes.clone();
     leader.sessions.tasks.spawn_until_end(async move {
         let tell = |news| {
-            // The caller may have gone.
+            // The caller may have disconnected.
             let _gone = caller.try_send(Ok(v1::CopyVolumeResponse { news: Some(news) }));
         };
         let on_progress = |news| {
-            // There is always room for the result.
+            // Keep one slot free for the result.
             if caller.capacity() > 1 {
                 tell(news);
             }
@@ -41,7 +41,7 @@ pub(super) async fn copy(
         match volumes.copy(&order, &on_saved, &on_written).await {
             Ok(copied) => {
                 tell(News::Copied(copied));
-                // The caller need not wait for the rest.
+                // The caller does not need to wait for the prune.
                 drop(caller);
                 volumes.prune_copies(order.from).await;
             }

@@ -16,7 +16,7 @@ pub trait WatchMessage: Send + 'static {
     fn synced(revision: Revision) -> Self;
     /// What one revision changed.
     fn changes(revision: Revision, changes: Vec<Self::Change>) -> Self;
-    /// Nothing that concerns the watch happened up to here.
+    /// No relevant changes occurred up to this revision.
     fn bookmark(revision: Revision) -> Self;
 }
 

@@ -16,9 +16,9 @@ struct Town {
     begun: Instant,
     passed: Duration,
     outage: Option<Outage>,
-    /// Receivers that refuse every notification.
+    /// Receivers that reject every notification.
     deaf: Vec<&'static str>,
-    /// Time in seconds, receiver, and whether it was told that there is a leader.
+    /// Delivered notifications: the time in seconds, the receiver, and whether the alert was firing.
     told: Vec<(u64, String, bool)>,
 }
 
@@ -64,7 +64,7 @@ impl Town {
         }
     }
 
-    /// The notifications that this receiver got since the last call.
+    /// Takes the notifications that this receiver has received since the last call.
     fn heard(&mut self, receiver: &str) -> Vec<(u64, bool)> {
         let own = self.told.extract_if(.., |(_, name, _)| name == receiver);
         own.map(|(at, _, is_firing)| (at, is_firing)).collect()
@@ -114,7 +114,7 @@ fn who_was_deaf_hears_later_and_only_who_heard_hears_the_end() {
     town.deaf.clear();
     town.live(minutes(1), true);
     assert_eq!(town.heard("hook"), [], "it never heard of it");
-    // The end reaches no receiver, and soon there is no leader again.
+    // The resolution does not reach the receiver, and the leader is soon lost again.
     town.live(minutes(2), false);
     assert_eq!(town.heard("hook").len(), 1);
     town.deaf = vec!["hook"];

@@ -1,6 +1,6 @@
 //! Parses quantities in Kubernetes' notation: `4`, `500m`, `1.5`, `16Gi`, `1e3`.
 
-/// Returns thousandths; `None` if the text is not a quantity, or is larger than any machine.
+/// Returns the quantity in thousandths; `None` if it is invalid or larger than any machine.
 pub(super) fn thousandths(text: &str) -> Option<u64> {
     let end = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
     let (number, unit) = text.split_at(end);

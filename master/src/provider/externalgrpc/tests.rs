@@ -17,7 +17,7 @@ use tonic::Request;
 
 use super::*;
 
-/// The state of the server, and its answers.
+/// The mock server's state and configured responses.
 #[derive(Debug, Default)]
 struct Cloud {
     target: i32,
@@ -27,7 +27,7 @@ struct Cloud {
     /// The requested sizes and the deleted ids.
     asked: Vec<String>,
     fails: Option<Status>,
-    /// The answer to unsupported methods; UNIMPLEMENTED by default.
+    /// The status returned for unsupported methods; UNIMPLEMENTED by default.
     unsupported: Option<Status>,
     refresh: Option<Status>,
 }
@@ -405,7 +405,7 @@ async fn what_goes_wrong_is_said() {
     let address = client.address.clone();
     let error = self::client(&address, "other").list().await.unwrap_err().to_string();
     assert!(error.contains("no node group \"other\"; it has big"), "{error}");
-    // A port that accepts connections but never answers.
+    // A port that accepts connections but never responds.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_address = silent.local_addr().unwrap().to_string();
     let hasty = client_within(Duration::from_millis(500), &silent_address, "big");
