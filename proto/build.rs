@@ -1,6 +1,6 @@
-//! Ends the build when the code in `generated` was not made from the present `.proto` files.
+//! Fails the build if the code in `generated` is out of date with the `.proto` files.
 //!
-//! The generator refuses a call that declares no access, so such a call cannot be compiled.
+//! The generator rejects a call that does not declare its access level, so such a call cannot be compiled.
 
 #[path = "generator/src/sources.rs"]
 mod sources;

@@ -15,7 +15,7 @@ const MAX_NAME: usize = 64;
 /// Characters of a digest that identify a token in lists and calls.
 const SHORT: usize = 12;
 
-/// What a user may do. Each role may do everything that the ones before it may.
+/// What a user may do. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     /// Reads everything except secrets.
@@ -93,7 +93,7 @@ impl User {
     }
 }
 
-/// The origin of a call, as far as the masters could prove it.
+/// The authenticated origin of a call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Caller {
     /// The cluster has no cluster key, so callers are not authenticated and may do everything.
@@ -135,7 +135,7 @@ impl fmt::Display for Caller {
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    /// The beginning, which identifies a token for people.
+    /// A prefix of the digest, which identifies a token to users.
     #[must_use]
     pub fn short(&self) -> String {
         self.to_string().chars().take(SHORT).collect()
@@ -154,7 +154,7 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// The text is not a digest: 64 hexadecimal digits.
+/// The string is not a valid digest of 64 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a SHA-256 digest: expected 64 hexadecimal digits")]
 pub struct InvalidDigest;

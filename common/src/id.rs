@@ -13,7 +13,7 @@ const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 /// Characters of a printed id: ⌈64 / 5⌉.
 const LENGTH: usize = 13;
 
-/// The text is not an id: 13 characters of `0-9a-z` without `i`, `l`, `o`, `u`, and not zero.
+/// The string is not a valid id: 13 characters of `0-9a-z` without `i`, `l`, `o`, `u`, and not zero.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an id: expected 13 characters of 0-9 a-z without i, l, o, u")]
 pub struct ParseIdError(pub String);

@@ -15,7 +15,7 @@ pub fn registry(image: &str) -> &str {
     }
 }
 
-/// Name of the secret that has the login for a registry, as `NAME:PASSWORD`. Names of secrets have no colon.
+/// Name of the secret that holds a registry's credentials as `NAME:PASSWORD`. Secret names cannot contain a colon.
 #[must_use]
 pub fn login_secret(registry: &str) -> String {
     format!("registry.{}", registry.replace(':', "_"))

@@ -71,7 +71,7 @@ pub struct Readiness(pub u32);
 pub struct Restarts {
     /// Since the instance was created.
     pub total: u32,
-    /// Restarts in a row without a long run between them. This sets the backoff.
+    /// Consecutive restarts without a long run between them. This sets the backoff.
     pub streak: u32,
     /// Restarts within the policy's window, when it has one.
     pub in_window: u32,
@@ -93,7 +93,7 @@ pub struct InvalidTransition {
     pub to: Progress,
 }
 
-/// What the masters want of an instance. The value only grows.
+/// The state that the masters request for an instance. The value never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Desired {
     Run,
@@ -121,8 +121,8 @@ pub struct Observed {
     /// The counts for the restart policy. The masters return them to an agent that lost its data.
     #[serde(default)]
     pub restarts: Restarts,
-    /// Ports that the image exposes and the spec does not list, as the engine has bound them. They are of the current
-    /// attempt's container, or of the previous one until there is a new container.
+    /// Ports that the image exposes and the spec does not list, as bound by the engine. They belong to the current
+    /// attempt's container, or to the previous one until a new container exists.
     #[serde(default)]
     pub exposed: Vec<PortBinding>,
     /// The message is a warning: the instance is healthy, but its node needs attention. For example, another process is
@@ -145,7 +145,7 @@ pub enum News {
     Gone,
 }
 
-/// A container port and the node port that leads to it.
+/// A container port and the host port mapped to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PortBinding {
     pub container_port: u16,
@@ -172,7 +172,7 @@ pub struct Instance {
     pub devices: Vec<DeviceShare>,
     pub desired: Desired,
     pub observed: Observed,
-    /// The masters gave the instance up while its node was down. It may still run there.
+    /// The masters marked the instance as lost while its node was down. It may still be running there.
     pub lost: bool,
     /// Why no node was found, or why the instance was replaced; empty when there is no reason to report.
     pub explanation: String,
@@ -328,7 +328,7 @@ impl Instance {
         self.observed.is_ready()
     }
 
-    /// Whether balancers may send traffic to it, because its spec or its image names ports.
+    /// Whether balancers may send traffic to it, because its spec or its image declares ports.
     #[must_use]
     pub fn has_ports(&self) -> bool {
         !self.ports.is_empty() || !self.observed.exposed.is_empty()

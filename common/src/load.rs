@@ -235,8 +235,8 @@ impl AddAssign for Endings {
 }
 
 impl ServiceLoad {
-    /// Sums the reports of each node, oldest first. A node without reports is unknown. A node whose reports do not name
-    /// the service had no load for it.
+    /// Sums the reports of each node, oldest first. The load of a node without reports is unknown. A node whose reports
+    /// omit the service had no load for it.
     pub fn sum<'a, R>(
         service: ServiceId,
         port: Option<(u16, Protocol)>,

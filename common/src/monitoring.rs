@@ -16,7 +16,7 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 /// How measurements are spread over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Sampling {
-    /// At the interval, with a small random shift, so that nodes do not measure at the same time.
+    /// At the interval, with a small jitter, so that nodes do not measure at the same time.
     #[default]
     Periodic,
     /// At random times, at the interval on average. Events that recur regularly are therefore neither always missed nor
@@ -24,12 +24,12 @@ pub enum Sampling {
     Random,
 }
 
-/// The measuring intervals for an agent.
+/// The sampling intervals for an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Monitoring {
     pub interval: Duration,
     pub sampling: Sampling,
-    /// Services with an interval of their own.
+    /// Services that override the interval.
     pub services: BTreeMap<ServiceId, Duration>,
 }
 

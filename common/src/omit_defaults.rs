@@ -20,7 +20,7 @@ thread_local! {
     static READER: Cell<Option<OldestReader>> = const { Cell::new(None) };
 }
 
-/// Restores the earlier setting, also after a panic.
+/// Restores the previous setting, even after a panic.
 struct Before(Option<OldestReader>);
 
 impl Drop for Before {

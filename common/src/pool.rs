@@ -83,7 +83,7 @@ pub struct PoolPace {
 /// The provider that creates the nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProviderSpec {
-    /// People add and remove the nodes. The pool only reports when there are too few or too many.
+    /// Nodes are added and removed manually. The pool only reports when there are too few or too many.
     Static,
     /// An executable in each master's providers directory.
     Exec(ExecProvider),

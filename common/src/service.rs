@@ -332,14 +332,15 @@ pub struct RestartPolicy {
     /// Delay before each restart. It stays the same unless `max_delay` is set. `None` = no delay before the first
     /// restart, then 1 s, doubling.
     pub delay: Option<Duration>,
-    /// Maximum number of restarts within `window`. After that the agent gives the instance up. `None` = no limit.
+    /// Maximum number of restarts within `window`. After that the agent stops restarting the instance. `None` = no
+    /// limit.
     pub max_attempts: Option<u32>,
     /// Zero = the whole life of the instance.
     pub window: Duration,
     /// The delay doubles up to this value; `None` = 5 min, or `delay` when that is set.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub max_delay: Option<Duration>,
-    /// After a run of this length the delay starts from the beginning; `None` = 10 min.
+    /// The delay resets after a run of this length; `None` = 10 min.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub reset_after: Option<Duration>,
 }

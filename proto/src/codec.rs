@@ -12,7 +12,7 @@ use tonic::{
 };
 use tonic_prost::ProstEncoder;
 
-/// Each call begins with two buffers, which grow when needed. Most messages are far below tonic's 8 KiB.
+/// Initial size of a call's two buffers, which grow as needed. Most messages are far below tonic's 8 KiB.
 const FIRST_BYTES: usize = 1024;
 /// Messages of a stream that are ready together are sent together, up to this size. It is tonic's default.
 const GATHERED_BYTES: usize = 32 * 1024;

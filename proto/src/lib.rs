@@ -20,8 +20,8 @@ pub use skein_proto_external::externalgrpc;
 
 /// All messages and services of `skein.v1` and their imports, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/skein.bin");
-/// The path of each call, such as `/skein.v1.NodeService/GetNode`, with the number of the [`v1::Access`] that it declares, and
-/// whether it answers with a stream. Sorted.
+/// The path of each call, such as `/skein.v1.NodeService/GetNode`, with the number of the [`v1::Access`] that it
+/// declares, and whether its response is a stream. Sorted.
 const CALLS: &[(&str, i32, bool)] = include!("../generated/access.rs");
 
 /// A call of the API.
@@ -50,8 +50,8 @@ pub fn calls() -> impl Iterator<Item = (&'static str, v1::Access)> {
     CALLS.iter().filter_map(|(path, access, _)| Some((*path, v1::Access::try_from(*access).ok()?)))
 }
 
-/// A sender waits when this many bytes of stdin are on their way to a command. The limit is below every window of the
-/// transport, because a cancellation could not get through a full window.
+/// A sender waits when this many bytes of stdin are in flight to a command. The limit is below every flow control
+/// window of the transport, because a cancellation could not get through a full window.
 pub const STDIN_WINDOW: usize = 128 * 1024;
 /// Size of the chunks in which stdin is sent.
 pub const STDIN_PIECE: usize = 32 * 1024;

@@ -7,8 +7,8 @@
 
 use std::fmt;
 
-/// What agents send in the field `protocol` of `Hello`. All versions that this build speaks are in
-/// [`ProtocolRange::OURS`].
+/// The value that agents send in the `protocol` field of `Hello`. See [`ProtocolRange::OURS`] for all versions that
+/// this build supports.
 pub const AGENT_PROTOCOL: u32 = ProtocolRange::FIRST;
 
 /// The protocol versions that a binary supports.
@@ -21,7 +21,7 @@ pub struct ProtocolRange {
 impl ProtocolRange {
     /// The version of the first release, whose agents and masters do not advertise a range.
     pub const FIRST: u32 = 1;
-    /// What this build speaks.
+    /// The versions that this build supports.
     pub const OURS: Self = Self { oldest: Self::FIRST, newest: Self::FIRST };
 
     /// The highest version that both sides support.

@@ -101,7 +101,7 @@ where
 {
     let not_ready = |error: T::Error| Status::unknown(format!("Service was not ready: {}", error.into()));
     client.ready().await.map_err(not_ready)?;
-    // Interceptors learn from this extension which call they see.
+    // This extension identifies the call to interceptors.
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     request.extensions_mut().insert(GrpcMethod::new(service, method));
     client.unary(request, PathAndQuery::from_static(path), Unchanged).await

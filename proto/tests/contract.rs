@@ -14,7 +14,7 @@ use prost_types::{
     field_descriptor_proto::{Label, Type},
 };
 
-/// Numbers of `google.protobuf.FileDescriptorProto` and its parts, of which paths to comments consist.
+/// Field numbers of `google.protobuf.FileDescriptorProto` and its parts, which form the paths of comments.
 const MESSAGE: i32 = 4;
 const ENUM: i32 = 5;
 const FIELD_OF_MESSAGE: i32 = 2;
@@ -109,7 +109,7 @@ fn parts(message: &DescriptorProto, path: &[i32], found: &mut Vec<(Vec<i32>, Str
         found.push((join(FIELD_OF_MESSAGE, index), format!("{}.{}", message.name(), field.name())));
     }
     for (index, nested) in message.nested_type.iter().enumerate() {
-        // The messages that stand for maps have no text of their own.
+        // Synthetic map entry messages have no comments of their own.
         if !nested.options.as_ref().is_some_and(prost_types::MessageOptions::map_entry) {
             parts(nested, &join(MESSAGE_OF_MESSAGE, index), found);
         }
@@ -119,7 +119,7 @@ fn parts(message: &DescriptorProto, path: &[i32], found: &mut Vec<(Vec<i32>, Str
     }
 }
 
-/// The first value means that nothing was said.
+/// The first value means "unspecified".
 fn values_of(one: &EnumDescriptorProto, path: &[i32], found: &mut Vec<(Vec<i32>, String)>) {
     for (index, value) in one.value.iter().enumerate().skip(1) {
         let path = [path, &[VALUE_OF_ENUM, i32::try_from(index).unwrap_or(i32::MAX)]].concat();

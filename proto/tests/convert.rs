@@ -181,7 +181,7 @@ fn dependencies() -> Vec<Dependency> {
     conditions.map(dependency).into()
 }
 
-/// Every algorithm, by chance.
+/// `dice` selects among all algorithms.
 fn balance(dice: u16) -> BalancePolicy {
     let by = [HashBy::Source, HashBy::Path, HashBy::Header("X-User".into()), HashBy::Cookie("user".into())];
     let hash = |by: &HashBy| Algorithm::ConsistentHash { by: by.clone() };
@@ -209,13 +209,13 @@ fn balance(dice: u16) -> BalancePolicy {
         canary_permille: Some(50),
         check: (dice % 3 == 0).then(|| ActiveCheck { rise: 5, ..ActiveCheck::default() }),
         affinity: (dice % 8 < 4).then_some(Duration::from_secs(90)),
-        // Not beside consistent hashing, which a spec with both would be refused for.
+        // A spec that combines this with consistent hashing would be rejected.
         prefer: None,
         access_log: dice.is_multiple_of(2),
     }
 }
 
-/// One of everything, the choices by chance.
+/// Sets every field; `dice` selects the variants.
 fn autoscale(dice: u16) -> AutoscalePolicy {
     let secs = Duration::from_secs;
     let policies = vec![
@@ -316,7 +316,7 @@ fn backup() -> BackupPolicy {
     }
 }
 
-/// One with everything, one with little.
+/// One route with all fields set, and a minimal one.
 fn routes(port: u16) -> Vec<Route> {
     let certificate = ConfigRef { config: "cert".into(), id: None };
     let tls = RouteTls { key: Some(ConfigRef::named("key")), certificate, redirect_from: Some(8080) };
@@ -340,7 +340,7 @@ fn routes(port: u16) -> Vec<Route> {
     vec![route, plain]
 }
 
-/// One of everything a policy can say.
+/// A policy with every field set.
 fn placement() -> PlacementPolicy {
     let zone = TopologyKey::Label("zone".into());
     PlacementPolicy {
@@ -439,7 +439,7 @@ proptest! {
         };
         let mut wire = v1::EndpointsUpdate::from(&update);
         prop_assert_eq!(EndpointsUpdate::from(wire.clone()), update.clone());
-        // What a master of another version may say, beside what is understood.
+        // Values that a master of another version may send, in addition to known ones.
         let strange = v1::BalancePolicy { algorithm: 99, ..Default::default() };
         let one = v1::ServiceEndpoints { service_id: ServiceId::from_random(6).to_string(), service_name: "new".into(), policy: Some(strange), ..Default::default() };
         wire.services.extend([one, v1::ServiceEndpoints { service_id: "x".into(), ..Default::default() }]);

@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub(crate) use self::record::{Record, Request};
 use self::writer::Writer;
 
-/// Lines that are not written yet. With lines of maximum length they take 40 MB.
+/// Capacity of the queue. With lines of maximum length, a full queue takes 40 MB.
 const QUEUE: usize = 4096;
 
 /// Where the lines are written.
@@ -34,7 +34,7 @@ pub enum AccessLogTarget {
     File(PathBuf),
 }
 
-/// Access to the log for code that writes lines. Cheap to clone.
+/// A handle for writing to the log. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct AccessLog {
     queue: SyncSender<Vec<u8>>,
@@ -54,7 +54,7 @@ impl AccessLog {
         Ok(Self { queue, dropped })
     }
 
-    /// Queues a line, given without its line end.
+    /// Queues a line, given without its newline.
     fn write(&self, line: Vec<u8>) {
         if let Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) = self.queue.try_send(line) {
             self.dropped.fetch_add(1, Relaxed);

@@ -55,9 +55,9 @@ use super::{
     socket_store::{ListeningPart, SocketStore},
 };
 
-/// Until a port that is in use, or a host name that was not found, is tried again.
+/// Delay before retrying a port that is in use or a host name that did not resolve.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// How often the balancer looks whether a removed endpoint has finished its last request.
+/// How often the balancer checks whether a removed endpoint has finished its last request.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// The settings of this node's balancer.
@@ -68,7 +68,7 @@ pub struct ProxyConfig {
     pub threads: usize,
 }
 
-/// Access to the balancer for the session with the leader. Cheap to clone.
+/// The handle through which the leader session controls the balancer. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct BalancerHandle {
     feed: Arc<EndpointFeed>,
@@ -87,9 +87,9 @@ pub struct AppliedEndpoints {
 }
 
 impl BalancerHandle {
-    /// Starts a session with a leader, which sends all endpoints first. Returns what new requests use from then on.
+    /// Starts a session with a leader, which sends all endpoints first. Returns a watch of the applied endpoints.
     pub async fn begin_session(&self) -> watch::Receiver<AppliedEndpoints> {
-        // First: otherwise the new leader would take a generation of the previous one for its own.
+        // This must come first, or the new leader would mistake a generation of the previous leader for its own.
         self.feed.begin_session();
         self.applied.clone()
     }
@@ -133,7 +133,7 @@ pub struct Balancer {
     threads: Option<ListenerThreads>,
     sockets: SocketStore,
     served: BTreeMap<PortKey, ServedPort>,
-    /// As `served`, for UDP.
+    /// Like `served`, for UDP.
     datagrams: BTreeMap<PortKey, ServedPort>,
     shared_ports: SharedPortTable,
     /// Ports of routes: open, or the error that was logged.
@@ -336,7 +336,7 @@ impl Balancer {
         }
     }
 
-    /// Switches to the newest endpoints.
+    /// Switches to the latest endpoints.
     async fn follow(&mut self) {
         self.told = self.feed.newest();
         // Before certificates are fetched, so that saving these endpoints does not delete them.
@@ -385,7 +385,7 @@ impl Balancer {
         self.meter.serve(service_ports.chain(of(&self.datagrams, Protocol::Udp)).collect());
         self.serve_names(&services).await;
         self.serve_routes(&services).await;
-        // The endpoints of the last run may lack a port that was opened just before its end.
+        // The saved endpoints may lack a port that was opened just before the previous run exited.
         if self.told.table.is_synced() {
             self.sockets.close_unused(ListeningPart::Balancer);
         }
@@ -473,7 +473,7 @@ impl Balancer {
     fn threads(&mut self) -> io::Result<&ListenerThreads> {
         let threads = match self.threads.take() {
             Some(threads) => threads,
-            // Not before they are needed: most agents in tests serve no port.
+            // Started lazily, because most agents in tests do not serve any port.
             None => {
                 let (descriptors, sockets) = (Arc::clone(self.meter.descriptors()), self.sockets.clone());
                 ListenerThreads::start(self.config.threads, descriptors, sockets, &self.stop)?

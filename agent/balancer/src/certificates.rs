@@ -131,7 +131,7 @@ impl Certificates {
         }
         if let Some(FetchCertificate(fetch)) = self.fetch.as_ref().filter(|_| self.fetching.insert(id)) {
             let (fetching, arrivals) = (fetch(id), self.arrivals.clone());
-            // Not aborted: the fetch has a time limit of its own.
+            // Never aborted, because the fetch has its own timeout.
             drop(tokio::spawn(async move {
                 let _ = arrivals.send(Arrival { config: id, content: fetching.await }).await;
             }));

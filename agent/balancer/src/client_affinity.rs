@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Clients of one port on one node: about 4 MB.
+/// Maximum number of clients of one port on one node. They take about 4 MB.
 const CLIENTS_MAX: usize = 65_536;
 /// Removing expired entries visits the whole table, so a full table is not cleaned for every new client.
 const FORGET_EVERY: Duration = Duration::from_secs(1);

@@ -21,7 +21,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::{coalescing_stream::CoalescingStream, idle_connections::Activity};
 
-/// How HTTP/2 begins (RFC 9113, 3.4).
+/// The HTTP/2 connection preface (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Enough for the heads of most requests.
 const FIRST_READ: usize = 1024;
@@ -73,7 +73,7 @@ impl ClientStream {
         }
         let mut first = BytesMut::new();
         loop {
-            // Wait first, so that a silent connection holds no buffer.
+            // Wait first, so that an idle connection does not hold a buffer.
             if let Transport::Plain(stream) = &self.transport {
                 stream.readable().await?;
             }
@@ -104,7 +104,7 @@ impl ClientStream {
         }
     }
 
-    /// Puts bytes back that were read and not used; they are read first.
+    /// Pushes back bytes that were read but not consumed. They are returned by the next read.
     pub(crate) fn put_back(&mut self, read: Bytes) {
         self.ahead = match (read.is_empty(), self.ahead.is_empty()) {
             (_, true) => read,

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{file_descriptors::DescriptorPermit, shared_port::AdmittedClient};
 
-/// A connection on which nothing moves for this long after its port was closed has no request on its way.
+/// After a port is closed, a connection that is inactive for this long is assumed to have no request in transit.
 pub(crate) const LAST_CALL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]

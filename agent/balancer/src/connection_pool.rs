@@ -47,19 +47,19 @@ use super::{
     request_body::RequestBody,
 };
 
-/// For one instance, on one thread.
+/// Maximum number of idle connections per instance and thread.
 const IDLE_MAX: usize = 256;
 /// Shorter than the idle timeout of most servers, so that they rarely close a connection first.
 const IDLE_FOR: Duration = Duration::from_secs(4);
 /// How long the idle limit of a server is remembered after its last connection.
 const KNOWN_FOR: Duration = Duration::from_secs(600);
-/// Longer than for HTTP/1.1, because a server of HTTP/2 announces that it closes the connection.
+/// Longer than for HTTP/1.1, because an HTTP/2 server announces that it is closing the connection.
 const SHARED_IDLE_FOR: Duration = Duration::from_secs(60);
-/// The head of a response; the same bound as for requests.
+/// Maximum size of a response head; the same limit as for requests.
 const MAX_HEAD_BYTES: u32 = 64 << 10;
-/// Requests on one connection: what most servers allow.
+/// Concurrent requests per connection. Most servers allow this many.
 const MAX_STREAMS: u32 = 100;
-/// What an instance may send ahead of a slow client, for one request.
+/// Flow control window per request: how far an instance may send ahead of a slow client.
 const STREAM_WINDOW: u32 = 64 << 10;
 /// Requests of many clients share a connection, so a slow client must not block the others. [`MAX_STREAMS`] bounds
 /// the memory. h2 also derives from this window how many small messages may wait.
@@ -71,10 +71,10 @@ pub(crate) enum RequestSender {
     Http2(Http2Stream),
 }
 
-/// A connection of HTTP/1.1. It makes progress only while it is polled with [`Self::drive`].
+/// An HTTP/1.1 connection. It makes progress only while it is polled with [`Self::drive`].
 pub(crate) struct Http1Connection {
     sender: SendRequest<RequestBody>,
-    /// `None` = it has ended.
+    /// `None` = the connection has closed.
     connection: Option<Pin<Box<dyn Future<Output = hyper::Result<()>>>>>,
 }
 
@@ -95,29 +95,29 @@ struct Http2Connection {
 #[derive(Default)]
 struct StreamCounts {
     open: Cell<u32>,
-    /// A request has found that the connection takes no more.
+    /// A request has found that the connection does not accept new streams.
     is_over: Cell<bool>,
 }
 
-/// A request without a response.
+/// A request that did not get a response.
 #[derive(Debug)]
 pub(crate) struct SendFailure {
     pub(crate) error: hyper::Error,
     /// The instance has not processed the request: nothing was sent, or the instance reported this (RFC 9113, 8.7).
     pub(crate) is_unseen: bool,
-    /// The request itself, if nothing of it was written.
+    /// The request itself, if none of it was written.
     pub(crate) unwritten: Option<Request<RequestBody>>,
 }
 
-/// With the time since which it is idle.
+/// A connection, and the time at which it became idle.
 type IdleConnection = (Http1Connection, Instant);
 
 /// The idle connections to one instance that speaks HTTP/1.1.
 struct IdleConnections {
-    /// The longest idle one comes first.
+    /// Ordered by idle time, longest first.
     waiting: Vec<IdleConnection>,
     limit: IdleLimit,
-    /// When a connection was last put back.
+    /// When a connection was last returned to the pool.
     used: Instant,
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct ConnectionPool {
     idle: RefCell<HashMap<SocketAddr, IdleConnections>>,
     shared: RefCell<HashMap<SocketAddr, Vec<Http2Connection>>>,
     connecting: RefCell<HashMap<SocketAddr, Rc<Mutex<()>>>>,
-    /// Tells requests that wait for a connection of HTTP/1.1 that another request has given one back.
+    /// Notifies requests that are waiting for an HTTP/1.1 connection when another request returns one.
     given_back: RefCell<HashMap<SocketAddr, Rc<Notify>>>,
 }
 
@@ -169,7 +169,7 @@ impl From<TrySendError<Request<RequestBody>>> for SendFailure {
     }
 }
 
-/// The cause that HTTP/2 gives.
+/// Returns the underlying HTTP/2 error.
 fn cause(error: &hyper::Error) -> Option<&h2::Error> {
     std::error::Error::source(error)?.downcast_ref()
 }
@@ -204,7 +204,7 @@ impl Http1Connection {
         .await
     }
 
-    /// Whether it can take a request, as far as is known now. From here on it wakes no task.
+    /// Whether the connection appears able to take a request. After this call it does not wake any task.
     fn is_usable(&mut self) -> bool {
         self.drive(&mut Context::from_waker(Waker::noop())) && self.sender.is_ready()
     }
@@ -217,8 +217,8 @@ impl Drop for Http2Stream {
 }
 
 impl ConnectionPool {
-    /// Returns a connection that is open as far as is known, and can take one more request. `is_harmless`: the
-    /// request can be sent again if the connection turns out to be closed.
+    /// Returns a connection that appears to be open and can take another request. `is_harmless`: the request can be
+    /// retried if the connection turns out to be closed.
     pub(crate) fn take(&self, address: SocketAddr, is_h2: bool, is_harmless: bool) -> Option<RequestSender> {
         if is_h2 { self.share(address) } else { self.take_idle(address, is_harmless) }
     }
@@ -286,7 +286,7 @@ impl ConnectionPool {
         time::timeout(limit, connected).await.map_err(|_| ConnectError::Late(limit))?
     }
 
-    /// Waits until another request gives back a connection that this one can use.
+    /// Waits until another request returns a connection that this one can use.
     async fn take_given_back(&self, address: SocketAddr, is_harmless: bool) -> RequestSender {
         let given_back = Rc::clone(self.given_back.borrow_mut().entry(address).or_default());
         loop {
@@ -297,7 +297,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Puts a connection back whose response has been read completely.
+    /// Returns a connection to the pool after its response has been read completely.
     pub(crate) fn give_back(&self, address: SocketAddr, sender: RequestSender) {
         let RequestSender::Http1(mut driven) = sender else { return };
         if !driven.is_usable() {

@@ -10,8 +10,8 @@ use std::{io, net::SocketAddr, time::Duration};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-/// Silence before the first keep-alive probe, interval between probes, and probes without an answer before the
-/// connection ends.
+/// TCP keep-alive: the idle time before the first probe, the interval between probes, and the number of unanswered
+/// probes before the connection is closed.
 const ASKED_AFTER: Duration = Duration::from_secs(10);
 const ASKED_EVERY: Duration = Duration::from_secs(5);
 const ASKED_TIMES: u32 = 4;
@@ -29,7 +29,7 @@ pub(super) async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Opens a connection for HTTP/2. New requests must not go to a node that acknowledges nothing.
+/// Opens a connection for HTTP/2. New requests must not go to a node that has stopped acknowledging data.
 ///
 /// # Errors
 /// The connection failed.

@@ -20,7 +20,7 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const GRPC: &[u8] = b"application/grpc";
 const HTTPS_PORT: u16 = 443;
 
-/// The form of an error that the client understands.
+/// The error format that the client understands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseFormat {
     Text,
@@ -60,7 +60,7 @@ pub(crate) fn failed(service: &str, error: &ForwardError, format: ResponseFormat
     response
 }
 
-/// How a response counts for its instance: the gRPC status "unavailable" without a body counts as 503.
+/// Classifies a response for its instance. The gRPC status "unavailable" without a body counts as 503.
 pub(crate) fn ending<B>(response: &Response<B>) -> Ending {
     let is_unavailable = response.headers().get(GRPC_STATUS).is_some_and(|status| status == GRPC_UNAVAILABLE);
     let status = if is_unavailable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };

@@ -11,9 +11,9 @@ use std::sync::{
 
 use rustix::process::{Resource, getrlimit};
 
-/// For Docker, masters, probes, logs, the name server and measurements.
+/// Descriptors reserved for Docker, masters, probes, logs, the name server and measurements.
 const RESERVED: u64 = 1_024;
-/// The client's connection, and the one to its instance.
+/// Descriptors per client: its own connection and the one to its instance.
 pub(crate) const OF_A_CLIENT: u64 = 2;
 
 /// Counts descriptors in use, for all threads of the balancer.
@@ -37,7 +37,7 @@ pub(crate) struct DescriptorPermit {
 pub struct MeasuredDescriptors {
     pub most: u64,
     pub taken: u64,
-    /// Clients that were disconnected for want of descriptors.
+    /// Clients that were disconnected because no descriptors were left.
     pub refused: u64,
 }
 
@@ -63,7 +63,7 @@ impl FileDescriptors {
         let taken = self.take_always(count);
         let now = self.taken.load(Relaxed);
         if now <= self.most && by_port.saturating_add(count) <= self.most - self.most / 4 {
-            // Not as soon as one is free again, or the warning would be repeated all the time.
+            // Hysteresis: resetting as soon as one descriptor is free would repeat the warning constantly.
             if self.is_exhausted.load(Relaxed) && now < self.most - self.most / 8 {
                 self.is_exhausted.store(false, Relaxed);
             }
@@ -80,7 +80,7 @@ impl FileDescriptors {
         None
     }
 
-    /// Reserves descriptors for listening on a port, which must work however many clients there are.
+    /// Reserves descriptors for a listener, which must succeed regardless of the number of clients.
     pub(crate) fn take_always(self: &Arc<Self>, count: u64) -> DescriptorPermit {
         self.taken.fetch_add(count, Relaxed);
         DescriptorPermit { from: Arc::clone(self), count }

@@ -82,7 +82,7 @@ pub(crate) enum ConnectError {
     Handshake(#[source] hyper::Error),
 }
 
-/// What is wrong with the body that the client sends.
+/// Why the client's request body was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UploadError {
     #[error("the request body is larger than {0} bytes, the limit of this service")]

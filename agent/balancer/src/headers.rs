@@ -14,8 +14,8 @@ use hyper::{
 };
 use skein_common::{cidr::Cidr, service::Upstream};
 
-/// Headers by which proxies describe the original request; removed unless the client is a trusted proxy. Headers of
-/// single vendors, such as `CF-Connecting-IP`, are kept: an application that reads one has decided to trust it.
+/// Headers that proxies use to describe the original request. They are removed unless the client is a trusted proxy.
+/// Vendor-specific headers such as `CF-Connecting-IP` are kept: an application that reads one has decided to trust it.
 const CLAIMS: [&str; 15] = [
     "client-ip",
     "forwarded",
@@ -40,7 +40,7 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
-/// The client's address in the form of each header; built once for each connection.
+/// The client's address, formatted for each header. Built once per connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     address: HeaderValue,
@@ -114,7 +114,7 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
         && headers.get_all(header::CONNECTION).iter().any(|value| lists(value, "upgrade"))
 }
 
-/// Changes a client's request into the one that is sent to an instance.
+/// Rewrites a client's request for forwarding to an instance.
 ///
 /// # Errors
 /// The target cannot be expressed in the instance's protocol.
@@ -181,7 +181,7 @@ fn origin(headers: &HeaderMap, is_trusted: impl Fn(IpAddr) -> bool) -> Option<He
     HeaderValue::from_str(origin?).ok()
 }
 
-/// Appends an element to a list that other proxies began, and joins it into one line.
+/// Appends an element to a list from earlier proxies, and joins the list into one line.
 fn extend(headers: &mut HeaderMap, name: HeaderName, last: &HeaderValue) {
     let known = headers.get_all(&name).iter().map(HeaderValue::as_bytes).filter(|value| !value.is_empty());
     let all: Vec<&[u8]> = known.chain([last.as_bytes()]).collect();
@@ -216,7 +216,7 @@ fn retarget<B>(request: &mut Request<B>, to: To<'_>) -> Result<(), BadTarget> {
             }
         }
         Upstream::H2c => {
-            // gRPC clients that were given several addresses name all of them, which is no authority.
+            // gRPC clients that were given several addresses list all of them, which is not a valid authority.
             let may_name_several =
                 request.version() == Version::HTTP_2 && request.uri().authority().is_none();
             let authority = match Authority::try_from(host.as_bytes()) {
@@ -246,14 +246,14 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Changes an instance's response into the one for the client.
+/// Rewrites the headers of an instance's response for the client.
 pub(crate) fn answer(headers: &mut HeaderMap, is_upgrade: bool) {
     if !is_upgrade {
         strip(headers);
     }
 }
 
-/// Removes the headers about a single connection.
+/// Removes hop-by-hop headers.
 fn strip(headers: &mut HeaderMap) {
     let mut lines = headers.get_all(header::CONNECTION).iter();
     if let Some(first) = lines.next().cloned() {

@@ -19,14 +19,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{proxy_header, service_port::ServicePort};
 
-/// Endpoints of one port that are checked at the same time.
+/// Maximum number of concurrent checks per port.
 const AT_ONCE: usize = 32;
 /// `HTTP/1.1 200`
 const STATUS_LINE: usize = 12;
 
-/// Checks the endpoints of this port until `stop` is cancelled, or until the policy has no checks any more.
+/// Checks the endpoints of this port until `stop` is cancelled or the policy disables checks.
 pub(crate) async fn run(port: Arc<ServicePort>, stop: CancellationToken) {
-    // A random start, so that the agents do not all check at the same moment.
+    // Initial jitter, so that the agents do not all check at the same moment.
     let shift: f64 = rand::rng().random();
     let Some(first) = port.state().policy.check.as_ref().map(|check| check.interval.mul_f64(shift)) else {
         return;

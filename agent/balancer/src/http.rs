@@ -47,17 +47,17 @@ use super::{
     shared_port::{PortOwner, RouteTarget},
 };
 
-/// The head of a request; a larger one gets status 431.
+/// Maximum size of a request head. A larger one gets status 431.
 const MAX_HEAD_BYTES: u32 = 64 << 10;
-/// Time for a head, from the first byte of a connection or the end of the previous response.
+/// Timeout for a request head, counted from the first byte of the connection or the end of the previous response.
 const HEAD_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 60 });
-/// Concurrent requests on one connection of HTTP/2.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
-/// What a client may send ahead of a slow instance, for one request and for the whole connection. The connection's
-/// window is large enough that dozens of blocked requests do not block the others.
+/// Flow control windows per request and per connection: how far a client may send ahead of a slow instance. The
+/// connection window is large enough that dozens of blocked requests do not block the others.
 const STREAM_WINDOW: u32 = 64 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// What may wait for a slow client, for one request.
+/// Maximum number of bytes buffered per request for a slow client.
 const SEND_BUFFER: usize = 64 << 10;
 
 /// One client's connection.
@@ -69,7 +69,7 @@ struct Connection {
     pool: Rc<ConnectionPool>,
     activity: Activity,
     requests: OpenRequests,
-    /// An upgraded connection keeps it longer than HTTP does.
+    /// Shared, because an upgraded connection keeps the permit after HTTP handling has finished.
     permit: Rc<ConnectionPermit>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn serve(
     let requests = OpenRequests::default();
     let is_watched = !is_h2;
     let connection = Rc::new(Connection { owner, is_watched, client, pool, activity, requests, permit });
-    // Boxed, so that a connection of HTTP/1.1 needs no memory for HTTP/2.
+    // Boxed, so that an HTTP/1.1 connection does not pay for the memory of HTTP/2.
     let ended = match is_h2 {
         true => Box::pin(serve_h2(stream, &connection)).await,
         false => serve_h1(stream, &connection).await,
@@ -127,8 +127,8 @@ async fn serve_h2(stream: ClientStream, connection: &Rc<Connection>) -> hyper::R
     }
 }
 
-/// Serves requests one after the other. Between two requests hyper's connection and its buffers are dropped, and only
-/// the socket stays.
+/// Serves requests one at a time. Between requests, hyper's connection and its buffers are dropped and only the socket
+/// is kept.
 async fn serve_h1(mut stream: ClientStream, connection: &Rc<Connection>) -> hyper::Result<()> {
     let timeout = connection.owner.idle();
     loop {
@@ -183,7 +183,7 @@ impl Connection {
 struct Exchange {
     connection: Rc<Connection>,
     port: Arc<ServicePort>,
-    /// The route's time limit for the response, if it has one.
+    /// The route's response timeout, if it has one.
     limit: Option<Duration>,
     attempts: Cell<Attempts>,
 }
@@ -195,7 +195,7 @@ struct Attempts {
     last: Option<(InstanceId, SocketAddr)>,
 }
 
-/// What the service's policy says about a request.
+/// The settings for one request, derived from the service's policy.
 struct Prepared {
     hint: EndpointHint,
     limits: UploadLimits,
@@ -204,7 +204,7 @@ struct Prepared {
     upgrading: Option<OnUpgrade>,
 }
 
-/// A failed attempt, with the request if it can be sent again.
+/// A failed attempt, with the request if it can be retried.
 struct FailedAttempt {
     error: ForwardError,
     request: Option<Request<RequestBody>>,
@@ -263,7 +263,7 @@ impl Exchange {
         Ok(response.map(|body| body.logged(record)))
     }
 
-    /// Changes the head into the one for an instance, and reads what the policy says about the request.
+    /// Rewrites the request head for an instance, and derives the request's settings from the policy.
     fn prepare(&self, request: &mut Request<Incoming>) -> Result<Prepared, BadTarget> {
         let state = self.port.state();
         let policy = &state.policy;
@@ -279,7 +279,7 @@ impl Exchange {
         Ok(Prepared { hint, limits: self.limits(policy), is_h2, upgrading })
     }
 
-    /// How much the client may send, and how slowly. Streams of gRPC may pause.
+    /// The size and rate limits of the upload. gRPC streams may pause.
     fn limits(&self, policy: &BalancePolicy) -> UploadLimits {
         let patience = self.limit.unwrap_or(policy.timeouts.request);
         UploadLimits {
@@ -304,7 +304,7 @@ impl Exchange {
         record.error = error.map(ForwardError::to_string);
     }
 
-    /// Sends the request to one endpoint after the other until one responds.
+    /// Tries endpoints one at a time until one responds.
     async fn forward(
         &self,
         mut request: Request<RequestBody>,
@@ -337,9 +337,8 @@ impl Exchange {
         }
     }
 
-    /// Sends the request to this endpoint. An idle connection can close just when a request is sent on it, and a
-    /// connection of HTTP/2 can stop accepting requests. Neither is a failure of the instance, so the request is sent
-    /// once more.
+    /// Sends the request to this endpoint. An idle connection can close just as a request is sent on it, and an HTTP/2
+    /// connection can stop accepting requests. Neither is a failure of the instance, so the request is retried once.
     async fn send(
         &self,
         held: &LeasedEndpoint,
@@ -446,13 +445,13 @@ impl Exchange {
         response.map(|body| ResponseBody::streamed(body, rest))
     }
 
-    /// Returns the endpoint that the client's affinity cookie names.
+    /// Returns the endpoint that the client's affinity cookie refers to.
     fn previous(&self, request: &Request<Incoming>) -> Option<u64> {
         let value = cookie(request, &self.cookie_name())?;
         u64::from_str_radix(value, 16).ok()
     }
 
-    /// The affinity cookie. It is sent with every response, so that its time starts again.
+    /// Builds the affinity cookie. It is sent with every response to renew its expiry.
     fn affinity_cookie(&self, mark: u64, time: Duration) -> Result<HeaderValue, InvalidHeaderValue> {
         let (name, seconds) = (self.cookie_name(), time.as_secs());
         format!("{name}={mark:016x}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Lax").parse()
@@ -482,8 +481,8 @@ impl Exchange {
     }
 }
 
-/// Waits for the response. While the client still has to send the rest of the body, the client's time limit applies,
-/// otherwise the instance's. Returns `None` when one of them has passed.
+/// Waits for the response. The client's timeout applies while it still has to send part of the body; otherwise the
+/// instance's applies. Returns `None` on timeout.
 async fn within<T>(limit: Duration, upload: &Upload, work: impl Future<Output = T>) -> Option<T> {
     let (mut work, mut until, mut taken) = (pin!(work), Instant::now() + limit, upload.bytes());
     loop {
@@ -504,15 +503,15 @@ async fn within<T>(limit: Duration, upload: &Upload, work: impl Future<Output = 
     }
 }
 
-/// A copy of what is needed to send a request again.
+/// A copy of the parts needed to retry a request.
 struct Resendable {
     head: Request<()>,
     upload: Option<Rc<Upload>>,
     is_harmless: bool,
 }
 
-/// Whether a request may be sent again even if an instance has processed it: it is idempotent and has no body (RFC
-/// 9110, 9.2.2).
+/// Whether a request may be retried even if an instance has processed it: it is idempotent and has no body (RFC 9110,
+/// 9.2.2).
 fn is_harmless(request: &Request<RequestBody>) -> bool {
     request.method().is_idempotent()
         && request.body().upload().is_none()
@@ -520,7 +519,7 @@ fn is_harmless(request: &Request<RequestBody>) -> bool {
 }
 
 impl Resendable {
-    /// `None` = it can never be sent again, because HTTP/1.1 does not tell whether the instance has processed it.
+    /// `None` = the request can never be retried, because HTTP/1.1 does not report whether the instance processed it.
     fn of(request: &Request<RequestBody>, is_harmless: bool) -> Option<Self> {
         let upload = request.body().upload().cloned();
         if !is_harmless && request.version() != Version::HTTP_2 {
@@ -552,8 +551,8 @@ fn cookie<'a>(request: &'a Request<Incoming>, name: &str) -> Option<&'a str> {
     pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
 }
 
-/// Passes bytes both ways after the switch to another protocol, until one side closes the connection or nothing has
-/// moved for the idle timeout.
+/// Copies bytes in both directions after a protocol upgrade, until one side closes the connection or the idle timeout
+/// expires.
 async fn tunnel(
     (client, endpoint, mut sender): (OnUpgrade, OnUpgrade, RequestSender),
     held: LeasedEndpoint,
@@ -573,7 +572,7 @@ async fn tunnel(
         };
         let mut client = InspectReader::new(TokioIo::new(client), received);
         let mut endpoint = InspectReader::new(TokioIo::new(endpoint), sent);
-        // Clients connect again to the next agent. New ones wait until this one has ended.
+        // Clients reconnect to the next agent process. New connections wait until this one has exited.
         let quiet_at_the_end = async {
             connection.permit.agent_stops().await;
             until_timeout(&connection.activity, LAST_CALL).await;

@@ -16,21 +16,21 @@ use std::{
 
 use tokio::time;
 
-/// The bytes that have moved on a connection, in either direction. It is read on the thread that writes it; hyper still
-/// requires it to be `Send`.
+/// Counts the bytes transferred on a connection in either direction. It is read and written on the same thread, but
+/// hyper requires it to be `Send`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Activity(Arc<Transfer>);
 
 #[derive(Debug, Default)]
 struct Transfer {
     bytes: AtomicU64,
-    /// Bytes wait for the client to take them.
+    /// A write is pending because the client is not reading.
     is_blocked: AtomicBool,
 }
 
 impl Activity {
     pub(crate) fn count(&self, bytes: usize) {
-        // One writer.
+        // There is only one writer, so a load and a store are enough.
         self.0.bytes.store(self.bytes().wrapping_add(bytes as u64), Relaxed);
     }
 
@@ -82,7 +82,7 @@ impl Drop for OpenRequest {
 pub(crate) enum Idle {
     /// The client has received the response to every request: the buffers can be freed.
     BetweenRequests,
-    /// Nothing has moved for the whole idle timeout: the connection can be closed.
+    /// The idle timeout has expired: the connection can be closed.
     TimedOut,
 }
 
@@ -113,7 +113,7 @@ pub(crate) async fn until_idle(
     }
 }
 
-/// Returns when nothing has moved for `timeout`.
+/// Returns when the connection has been inactive for `timeout`.
 pub(crate) async fn until_timeout(activity: &Activity, timeout: Duration) {
     let mut seen = activity.bytes();
     loop {

@@ -26,7 +26,7 @@ pub(crate) type PortKey = (ServiceId, u16, Option<u16>);
 /// A port number can be served for both protocols.
 pub(crate) type MeteredPort = (PortKey, Protocol);
 
-/// Removed ports that wait for a report. Without masters there are no reports.
+/// Maximum number of removed ports awaiting a report. No reports are sent while the masters are unreachable.
 const GONE_MAX: usize = 256;
 
 /// Shared by the balancer, the session and `/metrics`.
@@ -45,7 +45,7 @@ struct Metered {
     reported: Instant,
 }
 
-/// The load of one port of one service since this node serves it.
+/// The load of one service port since this node started serving it.
 #[derive(Debug, Clone)]
 pub struct MeasuredPort {
     /// The name of the service.
@@ -77,8 +77,8 @@ impl LoadMeter {
         self.descriptors.measured()
     }
 
-    /// Signals a request for a service that has no instance. The masters should not learn this with the next regular
-    /// report only.
+    /// Signals a request for a service that has no instance, so that the masters are notified before the next regular
+    /// report.
     #[must_use]
     pub const fn demand(&self) -> &Arc<Notify> {
         &self.demand
@@ -107,7 +107,7 @@ impl LoadMeter {
         metered.gone.drain(..surplus);
     }
 
-    /// Returns the load of every port since it is served.
+    /// Returns the cumulative load of every port.
     #[must_use]
     pub fn read(&self) -> Vec<MeasuredPort> {
         let ports: Vec<(MeteredPort, Arc<ServicePort>)> =

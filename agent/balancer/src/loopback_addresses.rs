@@ -22,7 +22,7 @@ use netlink::{AddressMessage, Kind};
 const LOOPBACK: u32 = 1;
 /// The longest label that the kernel stores.
 const LONGEST_LABEL: usize = 15;
-/// The largest part in which the kernel sends its answers.
+/// Maximum size of one netlink response from the kernel.
 const ANSWER: usize = 32 * 1024;
 
 /// Access to the loopback interface. Cheap to clone.
@@ -39,10 +39,10 @@ struct InterfaceAddress {
 
 impl Loopback {
     /// # Errors
-    /// The system does not let this process change addresses.
+    /// The process is not permitted to change addresses.
     pub fn open(node: NodeId) -> io::Result<Self> {
         let own = Self { label: label(node).into() };
-        // No machine has this address, so this only tells whether removing is permitted.
+        // No machine has this address, so the call only tests whether removal is permitted.
         match own.release(Ipv4Addr::new(255, 255, 255, 254)) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
             _ => Ok(own),
@@ -125,7 +125,7 @@ fn all() -> io::Result<Vec<InterfaceAddress>> {
     Ok(held.collect())
 }
 
-/// Sends a message to the kernel and returns its answer. The kernel answers at once, so this does not block.
+/// Sends a message to the kernel and returns its response. The kernel responds immediately, so this does not block.
 fn ask(message: AddressMessage, flags: u16) -> io::Result<Vec<AddressMessage>> {
     let is_dump = flags == NLM_F_DUMP;
     let mut header = NetlinkHeader::default();

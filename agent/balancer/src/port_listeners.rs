@@ -40,20 +40,19 @@ use super::{
     tcp, tls, udp, udp_socket,
 };
 
-/// Connections that may wait to be accepted, for each thread. Linux allows no more by default. While the agent restarts,
-/// all new connections wait.
+/// Length of the accept queue per thread; the default maximum of Linux. All new connections are queued while the agent
+/// restarts.
 const BACKLOG: i32 = 4096;
-/// For each thread; further connections wait in the kernel.
+/// Maximum number of connections per thread. Further connections wait in the accept queue.
 const MAX_CONNECTIONS: usize = 20_000;
-/// After an accept that failed because there are no file descriptors left. Connections that close in the meantime
-/// free some.
+/// Delay after `accept` fails for lack of file descriptors. Connections that close in the meantime free some.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often idle connections to instances are cleaned up.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Ports that a thread has not started to serve yet.
 const ORDERS: usize = 16;
-/// How long open requests may take when the agent stops. New connections wait until the next agent runs. The masters start
-/// no instance on a node that has been silent for 6 seconds.
+/// Time for in-flight requests to finish when the agent stops. New connections wait until the next agent runs. The
+/// masters do not place instances on a node that has missed heartbeats for 6 seconds.
 const LAST_REQUESTS: Duration = Duration::from_secs(3);
 
 /// A port to listen on until `stop` is cancelled.
@@ -71,7 +70,7 @@ enum Work {
     Receive { socket: UdpSocket, port: Arc<ServicePort>, stop: CancellationToken, taken: DescriptorPermit },
 }
 
-/// Access to all threads.
+/// A handle to all listener threads.
 #[derive(Debug)]
 pub(crate) struct ListenerThreads {
     orders: Vec<mpsc::Sender<Work>>,
@@ -96,7 +95,7 @@ impl Drop for OpenPort {
 }
 
 impl ListenerThreads {
-    /// Starts the threads; they end when `stop` is cancelled.
+    /// Starts the threads. They exit when `stop` is cancelled.
     ///
     /// # Errors
     /// The system cannot create a thread or an event queue.
@@ -181,7 +180,7 @@ fn ended() -> io::Error {
     io::Error::other("the proxy thread has exited")
 }
 
-/// Opens a port that other threads listen on, too. It fails if another process uses the port without `SO_REUSEPORT`.
+/// Binds a port that other threads also listen on. This fails if another process uses the port without `SO_REUSEPORT`.
 /// It succeeds if another agent of the same user has the port, so agents on one machine need different addresses.
 fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
@@ -234,7 +233,7 @@ async fn accept(
     ending: CancellationToken,
 ) {
     let ListenOrder { listener, owner, stop, _taken } = order;
-    // A token of this thread: every connection polls it often, and threads must not contend for one lock.
+    // A per-thread token, because every connection polls it often and threads must not contend for one lock.
     let stop = stop.child_token();
     let name = owner.name();
     let listener = match TcpListener::from_std(listener) {
@@ -249,7 +248,7 @@ async fn accept(
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let accepted = tokio::select! {
-            // First: the next agent answers connections that arrive from now on.
+            // Check for shutdown first: the next agent serves connections that arrive from now on.
             biased;
             () = stop.cancelled() => return,
             accepted = listener.accept() => accepted,

@@ -20,9 +20,9 @@ use tokio::time::Instant;
 
 use super::forward_error::UploadError;
 
-/// For one request; most gRPC calls are shorter.
+/// Maximum number of bytes buffered per request for a retry. Most gRPC calls are shorter.
 const KEPT_BYTES: u64 = 64 << 10;
-/// A client that needs longer than the request timeout must send at least this many bytes a second (Apache's
+/// A client that takes longer than the request timeout must send at least this many bytes per second (Apache's
 /// MinRate).
 const SLOWEST_BYTES: u64 = 500;
 
@@ -50,36 +50,35 @@ pub(crate) struct UploadReader {
     upload: Rc<Upload>,
     /// The number of this attempt.
     reader: u32,
-    /// The next of the kept pieces to send.
+    /// Index of the next buffered chunk to send.
     next: usize,
     /// The counters of the instance.
     load: Option<Arc<Load>>,
 }
 
-/// How much a client may send, and how slowly.
+/// The size and rate limits of an upload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UploadLimits {
     pub(crate) bytes: u64,
-    /// How long the client may take; longer if it sends [`SLOWEST_BYTES`] a second. `None` = a stream, which may
-    /// pause.
+    /// The client's timeout, extended while it sends [`SLOWEST_BYTES`] per second. `None` = a stream, which may pause.
     pub(crate) patience: Option<Duration>,
 }
 
-/// What a client sends with one request.
+/// The state of one request body upload.
 #[derive(Debug)]
 pub(crate) struct Upload {
     body: RefCell<Incoming>,
     limits: UploadLimits,
-    /// When the last byte was passed on: from then on the balancer waits for the instance.
+    /// When the last byte was forwarded. From then on the balancer is waiting for the instance.
     passed: Cell<Option<Instant>>,
     bytes: Cell<u64>,
-    /// The pieces passed on so far; `None` = they are not kept, or not any more.
+    /// The chunks forwarded so far; `None` = they are not, or no longer, buffered.
     kept: RefCell<Option<Vec<Bytes>>>,
-    /// An instance has responded, so the request will not be sent again.
+    /// An instance has responded, so the request will not be retried.
     is_settled: Cell<bool>,
-    /// The current attempt. Earlier attempts get nothing more.
+    /// The current attempt. Earlier attempts do not receive further data.
     reader: Cell<u32>,
-    /// Since when the balancer waits for the client, and how long it waited before.
+    /// When the current wait for the client started, and the total time of earlier waits.
     asked: Cell<Option<Instant>>,
     waited: Cell<Duration>,
     fault: Cell<Option<UploadError>>,
@@ -129,7 +128,7 @@ impl RequestBody {
 }
 
 impl Upload {
-    /// When the last byte was passed on.
+    /// When the last byte was forwarded.
     pub(crate) fn passed(&self) -> Option<Instant> {
         self.passed.get()
     }
@@ -157,7 +156,7 @@ impl Upload {
         Some(left)
     }
 
-    /// The time that the client has gained with what it sent.
+    /// The extra time that the client has earned by sending data.
     fn earned(&self) -> Duration {
         Duration::from_secs(self.bytes.get() / SLOWEST_BYTES)
     }
@@ -175,8 +174,8 @@ impl Upload {
         Some(RequestBody::Upload(UploadReader { upload, reader, next: 0, load: None }))
     }
 
-    /// An instance has responded, so the request will not be sent again. The kept bytes stay until this instance has
-    /// received them.
+    /// Records that an instance has responded, so the request will not be retried. Buffered bytes are kept until that
+    /// instance has received them.
     pub(crate) fn settle(&self) {
         self.is_settled.set(true);
     }
@@ -192,7 +191,7 @@ impl Upload {
         fault
     }
 
-    /// Returns the next piece from the client.
+    /// Returns the next chunk from the client.
     fn read(&self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         let frame = match Pin::new(&mut *self.body.borrow_mut()).poll_frame(context) {
             Poll::Pending => {

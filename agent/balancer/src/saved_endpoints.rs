@@ -36,8 +36,8 @@ const CERTIFICATES: &str = "certificates";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINEND", version: 1 };
 /// The longest pause between two writes. In a large cluster endpoints change all the time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// The pause is this many times as long as the write. A small table is thus saved almost at once, which helps if the
-/// power fails right after a deployment. A large one keeps the disk busy for a twentieth of the time.
+/// The pause is this multiple of the write's duration. A small table is therefore saved almost immediately, which helps
+/// if the power fails right after a deployment. A large one keeps the disk busy for 5 % of the time.
 const PAUSE_FACTOR: u32 = 20;
 
 /// The content of the file.
@@ -53,8 +53,8 @@ pub struct SavedEndpoints {
     folder: Arc<Path>,
     /// `None` = certificates are not saved.
     certificates: Option<Arc<Path>>,
-    /// Certificates saved since the endpoints that are being written were taken: these endpoints may not name them yet.
-    /// Whoever changes the certificates' folder holds the lock.
+    /// Certificates saved after the snapshot of the endpoints being written, which may not refer to them yet. The lock
+    /// must be held while changing the certificate directory.
     newer_certificates: Arc<Mutex<BTreeSet<ConfigId>>>,
 }
 
@@ -108,7 +108,7 @@ impl SavedEndpoints {
             if !is_told {
                 return;
             }
-            // In this order: a certificate is fetched only after its endpoints were told.
+            // The order matters: a certificate is fetched only after its endpoints have been published.
             self.newer_certificates().clear();
             let (memory, remembered) = (self.clone(), told.borrow_and_update().clone());
             let began = Instant::now();

@@ -38,19 +38,19 @@ thread_local! {
     static DICE: RefCell<Dice> = RefCell::new(Dice::seeded(rand::rng().random()));
 }
 
-/// Removed endpoints that wait for a report. Without masters there are no reports.
+/// Maximum number of removed endpoints awaiting a report. No reports are sent while the masters are unreachable.
 const DEPARTED_MAX: usize = 1024;
 
 /// Which endpoint a request should go to, if possible.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct EndpointHint {
-    /// The hash of what the policy hashes by.
+    /// The key for consistent hashing.
     pub(crate) key: Option<u64>,
     /// The endpoint that the client used before.
     pub(crate) previous: Option<u64>,
 }
 
-/// What a port reports to others.
+/// The outputs through which a port reports demand and logs requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Signals {
     /// Notified when a request comes and there is no endpoint at all.
@@ -83,7 +83,7 @@ pub(crate) struct ServicePort {
     departures: Mutex<BTreeMap<(InstanceId, SocketAddr), CancellationToken>>,
     /// The totals at the last report.
     told: Mutex<FrontLoad>,
-    /// Notified when an endpoint has room again, or when there are new endpoints.
+    /// Notified when an endpoint has capacity again, or when there are new endpoints.
     freed: Notify,
     signals: Signals,
     began: Instant,
@@ -106,7 +106,7 @@ pub(crate) struct LeasedEndpoint {
     state: Arc<PortState>,
     taken: Instant,
     is_noted: bool,
-    /// Dropped after the lease, so that a waiting request finds the room.
+    /// Dropped after the lease, so that the woken request finds free capacity.
     port: WakeWaiting,
 }
 
@@ -207,7 +207,7 @@ impl ServicePort {
         Some(slot)
     }
 
-    /// Returns the load that belongs to no endpoint, since the port is served.
+    /// Returns the cumulative load that is not attributed to any endpoint.
     pub(crate) fn load(&self) -> FrontLoad {
         FrontLoad {
             waiting: self.waiting.load(Relaxed),
@@ -409,8 +409,7 @@ impl ServicePort {
         }
     }
 
-    /// Whether a request may be sent once more. An attempt that reached no instance costs nothing of the retry
-    /// budget.
+    /// Whether a request may be retried. An attempt that did not reach an instance does not use the retry budget.
     pub(crate) fn may_retry(&self, tries: usize, was_sent: bool) -> bool {
         let retries = self.state.load().policy.retries;
         u32::try_from(tries).is_ok_and(|tries| tries <= retries)

@@ -24,7 +24,7 @@ use super::service_port::{ConnectedClient, ServicePort};
 pub(crate) enum RouteTarget {
     Service {
         port: Arc<ServicePort>,
-        /// The route's time limit for a response; `None` = the service's.
+        /// The route's response timeout; `None` = the service's timeout.
         limit: Option<Duration>,
     },
     /// A redirect to the same URL with TLS on this port.
@@ -45,13 +45,13 @@ pub(crate) enum Tls {
 pub(crate) struct SharedPortState {
     pub(crate) routes: RouteTable<RouteTarget>,
     pub(crate) tls: Tls,
-    /// Of all services: clients from these networks send a PROXY header.
+    /// Clients from these networks send a PROXY header. This is the union over all services.
     pub(crate) proxy_from: Vec<Cidr>,
-    /// The longest time without activity that any of the services allows.
+    /// The longest idle timeout among the services.
     pub(crate) idle: Duration,
-    /// The longest time between two requests that any of the services allows.
+    /// The longest time between two requests that any service allows.
     pub(crate) rest: Duration,
-    /// The largest limit of connections of any of the services.
+    /// The highest connection limit among the services.
     pub(crate) connections: u32,
 }
 
@@ -143,7 +143,7 @@ impl PortOwner {
         }
     }
 
-    /// How long a client's connection may wait for its next request.
+    /// The keep-alive timeout: how long a client connection may wait for its next request.
     pub(crate) fn rest(&self) -> Duration {
         match self {
             Self::Service(port) => port.state().policy.timeouts.idle,
@@ -151,7 +151,7 @@ impl PortOwner {
         }
     }
 
-    /// How long a client's connection may be without any activity.
+    /// The idle timeout of a client connection.
     pub(crate) fn idle(&self) -> Duration {
         match self {
             Self::Service(port) => longest_silence(&port.state().policy, None),

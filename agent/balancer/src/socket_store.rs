@@ -40,7 +40,7 @@ pub struct SocketKey {
 }
 
 impl fmt::Display for SocketKey {
-    /// The name in systemd's store, which may contain no colon: `balancer-tcp-0.0.0.0_80`.
+    /// The name in systemd's store, which must not contain a colon: `balancer-tcp-0.0.0.0_80`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let part = match self.part {
             ListeningPart::Balancer => "balancer",
@@ -50,7 +50,7 @@ impl fmt::Display for SocketKey {
     }
 }
 
-/// Access to the sockets that outlive this process. Cheap to clone. The default keeps none.
+/// A handle to the sockets that outlive this process. Cheap to clone. The default does not store any.
 #[derive(Debug, Clone, Default)]
 pub struct SocketStore(Option<Arc<Store>>);
 
@@ -157,7 +157,7 @@ impl Store {
         Ok(opened)
     }
 
-    /// Without the service manager the port works, too, but closes when the agent restarts.
+    /// The port also works without the service manager, but then closes when the agent restarts.
     fn keep(&self, key: SocketKey, new: &[Socket]) {
         let sockets: Vec<_> = new.iter().map(|socket| socket.as_fd()).collect();
         if let Err(error) = self.manager.store(&key.to_string(), &sockets) {
@@ -167,7 +167,7 @@ impl Store {
     }
 
     fn close(&self, key: SocketKey, stored: &StoredSockets) {
-        // This ends listening at once, whichever process has a duplicate.
+        // This stops listening immediately, even if another process holds a duplicate.
         for socket in &stored.sockets {
             let _ = socket.shutdown(Shutdown::Both);
         }
@@ -195,7 +195,7 @@ fn key(name: &str, socket: &Socket) -> Option<SocketKey> {
 
 /// Returns the sockets that the service manager passes to this process, with their names.
 fn passed_sockets() -> Vec<(String, Socket)> {
-    // The crate would also accept sockets that are for no process in particular.
+    // The crate would also accept sockets that are not addressed to a specific process.
     if env::var_os("LISTEN_PID").is_none() {
         return Vec::new();
     }

@@ -211,8 +211,8 @@ impl<'a> Relay<'a> {
         self.is_idle() && self.requests.borrow().is_http()
     }
 
-    /// Returns when nothing has moved for a moment and the client is not waiting for an answer. Most protocols let the
-    /// client ask and the server answer.
+    /// Returns when the connection has been briefly inactive and the client is not waiting for a response. This assumes
+    /// a request-response protocol, as most are.
     async fn until_quiet(&self) {
         loop {
             until_timeout(&self.activity, LAST_CALL).await;
@@ -265,7 +265,7 @@ impl<'a> Relay<'a> {
         (0..requests.open()).for_each(|_| self.held.load().count(ending, self.began.get().elapsed()));
     }
 
-    /// Counts the connection itself, if it carries something else than HTTP/1.1 requests.
+    /// Counts the connection itself, if it carries something other than HTTP/1.1 requests.
     fn count_connection(&self) {
         if !self.is_counted.replace(true) {
             self.held.load().count(Ending::Connected, self.connected_in);
@@ -331,8 +331,8 @@ async fn connect(held: &LeasedEndpoint, peer: SocketAddr, destination: SocketAdd
     Ok(stream)
 }
 
-/// Copies one direction until its end, which is passed on, too. `seen` gets all bytes that were read. `held_up`
-/// counts the directions that hold unwritten bytes or have ended.
+/// Copies one direction until EOF, and forwards the EOF. `seen` receives all bytes that were read. `held_up` counts the
+/// directions that hold unwritten bytes or have reached EOF.
 async fn carry(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
@@ -346,7 +346,7 @@ async fn carry(
             return to.shutdown().await;
         }
         if !rest.is_empty() {
-            // The receiver is slow: nothing more is read until it has taken these bytes.
+            // Backpressure: stop reading until the slow receiver has accepted these bytes.
             held_up.set(held_up.get() + 1);
             to.write_all(&rest).await?;
             held_up.set(held_up.get() - 1);
@@ -354,8 +354,8 @@ async fn carry(
     }
 }
 
-/// Reads what is available and writes it at once. Returns the number of bytes read, and those that could not be
-/// written yet.
+/// Reads the available bytes and writes them immediately. Returns the number of bytes read, and the bytes that could
+/// not be written yet.
 fn pass(
     from: &mut ReadHalf<'_>,
     to: &mut WriteHalf<'_>,

@@ -203,10 +203,10 @@ impl Rig {
 /// Sends one request on a new connection. Returns the status and everything after the head.
 async fn ask_at(port: u16, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
-    // The balancer may refuse the request before it has read all of it.
+    // The balancer may reject the request before it has read all of it.
     let _ = stream.write_all(request.as_bytes()).await;
     let mut answer = Vec::new();
-    // A reset after the response is fine, too.
+    // A reset after the response is also acceptable.
     let _ = stream.read_to_end(&mut answer).await;
     let answer = String::from_utf8_lossy(&answer).into_owned();
     let status = answer.get(9..12).and_then(|status| status.parse().ok()).unwrap_or(0);
@@ -217,7 +217,7 @@ async fn get_from(port: u16, path: &str) -> (u16, String) {
     ask_at(port, &format!("GET {path} HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n")).await
 }
 
-/// Free for UDP, too.
+/// Returns a port that is free for both TCP and UDP.
 async fn free_port() -> u16 {
     loop {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -449,7 +449,7 @@ async fn every_byte_passes_however_slowly_it_is_taken() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let at = TestEndpoint::at(1, listener.local_addr().unwrap());
     let rig = Rig::start(BalancePolicy::default(), &[&at]).await;
-    // The end of one direction does not end the other: everything is read before anything is answered.
+    // Half-close: the endpoint reads until EOF before it responds.
     let endpoint = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut said = Vec::new();
@@ -481,7 +481,7 @@ async fn a_port_passes_from_one_service_to_another() {
         labels: None,
     };
     rig.handle.apply_fully(empty(10)).await.unwrap();
-    // The accept loops end by themselves a moment later.
+    // The accept loops exit shortly afterwards.
     while TcpStream::connect((Ipv4Addr::LOCALHOST, rig.port)).await.is_ok() {
         tokio::task::yield_now().await;
     }

@@ -77,7 +77,7 @@ pub(crate) fn config(
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Session tickets: a returning client needs no new signature, and the balancer stores nothing.
+    // Session tickets let a returning client resume without a new signature and without state in the balancer.
     config.ticketer = ring::Ticketer::new()?;
     config.send_tls13_tickets = 1;
     Ok(Some(Arc::new(config)))

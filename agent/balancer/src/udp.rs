@@ -34,21 +34,21 @@ use super::{
     udp_socket::{self, DatagramAddresses},
 };
 
-/// For one port on one thread; each session is a socket.
+/// Maximum number of sessions per port and thread. Each session needs a socket.
 const MAX_SESSIONS: usize = 4096;
-/// The longest silence before a session ends. A shorter idle timeout of the service takes precedence.
+/// The maximum idle time of a session. A shorter idle timeout of the service takes precedence.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// The longest silence of a session without any answer: the source address may be forged.
+/// The maximum idle time of a session that never got a reply, whose source address may be spoofed.
 const UNANSWERED_MAX: Duration = Duration::from_secs(10);
-/// How long a removed endpoint may still answer.
+/// How long a removed endpoint may still reply.
 const LINGER: Duration = Duration::from_secs(1);
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
 const LARGEST_DATAGRAM: usize = 64 << 10;
-/// After a receive that failed.
+/// Delay after a failed receive.
 const PAUSE: Duration = Duration::from_millis(100);
 
 thread_local! {
-    /// Datagrams are sent on right after they were received, so all sessions of a thread share one buffer.
+    /// Datagrams are forwarded as soon as they are received, so all sessions of a thread share one buffer.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; LARGEST_DATAGRAM]);
 }
 
@@ -112,11 +112,11 @@ struct Session {
 struct Talk {
     moved: Cell<Instant>,
     is_answered: Cell<bool>,
-    /// The last datagram of the source has no answer yet.
+    /// The source's last datagram has not received a reply yet.
     is_waiting: Cell<bool>,
     /// The endpoint does not listen on this port.
     is_refused: Cell<bool>,
-    /// Bytes of answers.
+    /// Total size of the replies in bytes.
     sent: Cell<u64>,
 }
 
@@ -270,7 +270,7 @@ impl Drop for Session {
     }
 }
 
-/// The way back from an endpoint to a source.
+/// The return path from an endpoint to a source.
 struct ResponsePath {
     socket: Rc<UdpSocket>,
     ends: DatagramAddresses,
@@ -278,7 +278,7 @@ struct ResponsePath {
 }
 
 impl ResponsePath {
-    /// Passes answers back until the endpoint refuses datagrams, or until the task is aborted.
+    /// Forwards replies until the endpoint refuses datagrams or the task is aborted.
     async fn answers(self, endpoint: Rc<UdpSocket>, mut held: LeasedEndpoint) {
         loop {
             // After a refusal the socket is ready for errors, not for reading.
@@ -313,8 +313,8 @@ impl ResponsePath {
 }
 
 fn connect(endpoint: SocketAddr) -> io::Result<UdpSocket> {
-    // Docker's proxy answers from 127.0.0.1, whichever loopback address was used, and a connected socket receives
-    // only from the address it is connected to.
+    // Docker's proxy replies from 127.0.0.1 regardless of which loopback address was used, and a connected socket
+    // receives only from the address it is connected to.
     let mut endpoint = endpoint;
     if endpoint.is_ipv4() && endpoint.ip().is_loopback() {
         endpoint.set_ip(Ipv4Addr::LOCALHOST.into());

@@ -115,7 +115,7 @@ mod tests {
             let socket = UdpSocket::from_std(socket).unwrap();
             let port = socket.local_addr().unwrap().port();
             let addresses: &[IpAddr] = match any {
-                // The kernel would answer all of them from 127.0.0.1.
+                // By default the kernel would send all replies from 127.0.0.1.
                 SocketAddr::V4(_) => &[Ipv4Addr::new(127, 0, 0, 9).into(), Ipv4Addr::LOCALHOST.into()],
                 SocketAddr::V6(_) => &[Ipv6Addr::LOCALHOST.into()],
             };

@@ -19,9 +19,9 @@ pub enum Action {
     Pull {
         image: String,
     },
-    /// `exposed`: the ports of the node that the last attempt had for the ports its image exposes. Others will do.
-    /// `image`: the engine's id of the image of the last attempt's container, so that a restart does not change the
-    /// version; empty = whatever the image's name refers to now.
+    /// `exposed`: the host ports that the last attempt used for the image's exposed ports. Other ports are acceptable.
+    /// `image`: the engine's image id from the last attempt, so that a restart does not change the version; empty = the
+    /// image that the name currently refers to.
     Create {
         assignment: Arc<Assignment>,
         attempt: u32,

@@ -16,7 +16,7 @@ use skein_common::{
 /// The set of assignments, and how current it is.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Assignments {
-    /// Highest term ever obeyed; 0 = none.
+    /// The highest term accepted so far; 0 = none.
     term: u64,
     generation: u64,
     set: BTreeMap<InstanceId, Arc<Assignment>>,
@@ -121,7 +121,7 @@ impl Assignments {
         UpdateOutcome::Accepted
     }
 
-    /// Highest term ever obeyed; 0 = none.
+    /// The highest term accepted so far; 0 = none.
     #[must_use]
     pub const fn term(&self) -> u64 {
         self.term

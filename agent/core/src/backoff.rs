@@ -9,10 +9,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skein_common::{InstanceId, Timestamp, service::RestartPolicy};
 
-/// The wait before the second restart; it doubles from then on (Kubernetes begins at 10 s, with the first).
+/// The delay before the second restart, which doubles from then on (Kubernetes starts at 10 s, with the first restart).
 const RESTART_FIRST: Duration = Duration::from_secs(1);
 const RESTART_LONGEST: Duration = Duration::from_secs(5 * 60);
-/// If a container ran this long, its failure has a new cause, and the backoff starts again (Kubernetes' figure).
+/// If a container ran this long, its failure is assumed to have a new cause and the backoff resets (as in Kubernetes).
 const RESTART_FORGIVEN_AFTER: Duration = Duration::from_secs(10 * 60);
 /// For pulls: a registry that works again is noticed within a minute.
 pub const PULL: Doubling = Doubling { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
@@ -29,7 +29,7 @@ pub struct Doubling {
 }
 
 impl Doubling {
-    /// The wait after `failures` in a row; zero without a failure.
+    /// The delay after this many consecutive `failures`; zero if there are none.
     #[must_use]
     pub fn after(self, failures: u32) -> Duration {
         let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
@@ -38,8 +38,8 @@ impl Doubling {
     }
 }
 
-/// The wait before the next attempt after `streak` restarts without a long run between them. A delay that does not
-/// double is used exactly, without jitter.
+/// The delay before the next attempt after `streak` restarts without a long run between them. A constant delay is used
+/// without jitter.
 #[must_use]
 pub fn before_restart(policy: &RestartPolicy, streak: u32, of: InstanceId, attempt: u32) -> Duration {
     // A policy that sets a delay applies it to the first restart, too.
@@ -53,7 +53,7 @@ pub fn before_restart(policy: &RestartPolicy, streak: u32, of: InstanceId, attem
     whole - whole / 4 * u32::from(part) / 255
 }
 
-/// The upper bound of the policy's waits.
+/// The policy's maximum delay.
 #[must_use]
 pub fn longest_restart(policy: &RestartPolicy) -> Duration {
     policy.max_delay.or(policy.delay).unwrap_or(RESTART_LONGEST)
@@ -73,7 +73,7 @@ const fn scattered(number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-/// The number of failures in a row, and the time of the next retry.
+/// The number of consecutive failures, and the time of the next retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Retry {
     pub failures: u32,

@@ -24,7 +24,7 @@ pub enum ContainerStatus {
         oom_killed: bool,
         finished_at: Timestamp,
         message: String,
-        /// `None` = its program ended by itself.
+        /// `None` = the process exited on its own.
         interruption: Option<Interruption>,
     },
 }
@@ -80,7 +80,7 @@ pub struct SeenContainer {
     pub status: ContainerStatus,
     /// The container's own address on the node's bridge, while it runs.
     pub address: Option<IpAddr>,
-    /// Ports of the node that lead to the container, while it runs.
+    /// Host ports mapped to the container, while it runs.
     pub ports: Vec<PortBinding>,
 }
 

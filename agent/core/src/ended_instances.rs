@@ -78,7 +78,7 @@ mod tests {
             (&[(1, Running, 0), (1, Ready, 0), (1, Ready, 1), (1, Ready, 2)], "++-+"),
             (&[(1, Ready, 0), (1, Failed, 0), (2, Assigned, 0), (2, Starting, 0), (2, Running, 0)], "+----"),
             (&[(1, Stopping, 0), (2, Running, 0), (2, Ready, 0)], "--+"),
-            // The agent did not see the end in between.
+            // The agent missed the exit between the two attempts.
             (&[(1, Ready, 0), (2, Running, 0), (2, Ready, 0)], "+-+"),
             (&[(1, Starting, 0), (1, Running, 0), (1, Ready, 0)], "--+"),
         ] {

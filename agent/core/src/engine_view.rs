@@ -52,7 +52,7 @@ struct SeenInstance {
 }
 
 impl EngineView {
-    /// Whether all containers have been listed once: what is missing here does not exist.
+    /// Whether all containers have been listed at least once, so that a container missing here does not exist.
     pub(crate) const fn is_complete(&self) -> bool {
         self.listed
     }
@@ -77,7 +77,7 @@ impl EngineView {
             }
             None => {
                 self.listed = true;
-                // Nothing is left of these, and every look still in flight is as old as this one.
+                // These instances have no containers left, and every inspection still in flight is as old as this one.
                 self.instances.retain(|_, seen| !seen.containers.is_empty() || seen.at > look.at);
                 shown.extend(self.instances.keys().map(|instance| (*instance, Vec::new())));
             }

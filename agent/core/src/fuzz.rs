@@ -14,7 +14,7 @@ impl Dice {
     }
 
     fn byte(&mut self) -> u8 {
-        // Bytes that end, escape or count something are tried more often than others.
+        // Terminators, escape characters and length bytes are tried more often than other bytes.
         const NASTY: &[u8] = &[
             0, 1, 0x3f, 0x40, 0x7f, 0x80, 0xbf, 0xc0, 0xc3, 0xff, b'.', b'/', b':', b'\r', b'\n', b'*', b'%',
             b'[',

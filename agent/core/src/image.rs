@@ -15,9 +15,9 @@ use skein_common::Timestamp;
 
 use crate::backoff::{self, Retry};
 
-/// If the image is on the node already, a registry that does not answer delays an instance for no longer than this.
+/// If the image is already on the node, an unresponsive registry delays an instance for at most this long.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// After this many failures, which take about a minute, another node may have more luck.
+/// After this many failures, which take about a minute, the instance should be tried on another node.
 const GIVE_UP_AFTER: u32 = 7;
 
 /// The state of the images in use. An image that is not listed has not been tried.
@@ -38,7 +38,7 @@ struct Image {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Pull {
     since: Timestamp,
-    /// The pull checks for a newer version. The image on the node will do, unless it turns out to be missing.
+    /// The pull only checks for a newer version. The local image is sufficient, unless it turns out to be missing.
     is_anew: bool,
 }
 
@@ -95,7 +95,7 @@ impl Images {
         self.entry(image).pull = Some(Pull { since: now, is_anew });
     }
 
-    /// `create` made a container of the image.
+    /// Records that `create` created a container from the image.
     pub(crate) fn present(&mut self, image: &str) {
         let known = self.entry(image);
         (known.present, known.retry) = (true, Retry::default());

@@ -13,7 +13,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use skein_common::Timestamp;
 
-/// An image that was needed so recently may be needed again.
+/// An image that was needed within this time is kept, because it may be needed again.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 
 /// An image as the engine lists it.
@@ -21,7 +21,7 @@ const KEPT_FOR: Duration = Duration::from_secs(3600);
 pub struct StoredImage {
     /// The engine's id.
     pub id: String,
-    /// Names that lead to it, with their tags.
+    /// The names that refer to it, with their tags.
     pub names: BTreeSet<String>,
     /// A container uses it, running or not.
     pub is_used: bool,
@@ -63,8 +63,8 @@ impl PulledImages {
         });
     }
 
-    /// Returns what may be removed after a review, the longest unneeded first: names, or the id of an image that lost
-    /// its last name to a newer one. A name that the agent did not give the image stays, and the image with it.
+    /// Returns the images that may be removed after a review, least recently needed first. Each is given by name, or by
+    /// id if it lost its last name to a newer image. A name that the agent did not assign is kept, and so is its image.
     #[must_use]
     pub fn unneeded(&self, stored: &[StoredImage], now: Timestamp) -> Vec<String> {
         let mut old: Vec<_> = stored
@@ -128,7 +128,7 @@ mod tests {
         pulled.review(&on_node, &names(&["web:2"]), minutes(10));
         assert_eq!(pulled.unneeded(&on_node, minutes(59)), [""; 0], "needed within the last hour");
         assert_eq!(pulled.unneeded(&on_node, minutes(69)), ["web:1", "4", "api:1"]);
-        // No assignment names web:2 any more, and the container of db:9 is gone.
+        // No assignment refers to web:2 any more, and the container of db:9 is gone.
         let later = on_node.map(|image| StoredImage { is_used: false, ..image });
         pulled.review(&later, &names(&[]), minutes(69));
         assert_eq!(pulled.unneeded(&later, minutes(70)), ["web:1", "4", "api:1", "web:2", "db:9"]);
@@ -152,7 +152,7 @@ mod tests {
         let mut pulled = PulledImages::default();
         pulled.note("1", "web:1", minutes(0));
         pulled.review(&[], &BTreeSet::new(), minutes(1));
-        // The same image again, loaded by a person.
+        // The same image again, loaded manually.
         assert_eq!(pulled.unneeded(&[stored("1", &["web:1"], false)], minutes(900)), [""; 0]);
     }
 }

@@ -12,7 +12,7 @@ use std::{fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 use skein_common::Timestamp;
 
-/// The engine may need this much longer than the grace period until a container that was killed has ended.
+/// The engine may need this much time beyond the grace period until a killed container has exited.
 const SLACK: Duration = Duration::from_secs(10);
 
 /// Why a container stopped, if it neither exited on its own nor was stopped by the agent.

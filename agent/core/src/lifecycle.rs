@@ -26,8 +26,8 @@ use crate::{
     record::{Ending, Record},
 };
 
-/// How many containers an instance that restarts without a pause may have before old ones are removed first. Otherwise
-/// they are removed while it waits or runs.
+/// Maximum number of containers of an instance that restarts without a delay. Beyond it, old ones are removed before
+/// the restart; otherwise they are removed while the instance waits or runs.
 const MAX_KEPT: usize = 3;
 
 /// The desired state of an instance.
@@ -64,7 +64,7 @@ pub(crate) enum Next {
     Pull,
     /// Do nothing before this time, or before something happens.
     Wait(Option<Timestamp>),
-    /// Nothing is left and nothing is wanted: forget the instance.
+    /// No containers are left and the instance is not wanted: drop its record.
     Forget,
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn observe(record: &mut Record, situation: &Situation<'_>) {
     }
 }
 
-/// The ports of the node that lead to the container and that the masters did not choose.
+/// The host ports mapped to the container that the masters did not assign.
 fn exposed(container: &SeenContainer, assignment: &Assignment) -> Vec<PortBinding> {
     let is_assigned = |port: &PortBinding| {
         let mut assigned = assignment.ports.iter();
@@ -116,7 +116,7 @@ fn exposed(container: &SeenContainer, assignment: &Assignment) -> Vec<PortBindin
     container.ports.iter().copied().filter(|port| !is_assigned(port)).collect()
 }
 
-/// Records how far a running container has come. Returns what its probes report against it.
+/// Records the progress of a running container. Returns the problem that its probes report, if any.
 fn judge(record: &mut Record, probes: Option<&Probes>, health: &Health, now: Timestamp) -> String {
     let is_well = matches!(health, Health::Unchecked | Health::Healthy);
     let (serves, complaint) = match probes {
@@ -134,7 +134,7 @@ fn judge(record: &mut Record, probes: Option<&Probes>, health: &Health, now: Tim
     } else {
         record.advance(Cause::Run, now);
     }
-    // An instance that was Ready before the agent restarted stays as it was until a probe says otherwise.
+    // An instance that was Ready before the agent restarted stays Ready until a probe reports otherwise.
     if let Some(serves) = serves {
         record.serve(serves, now);
     }
@@ -187,7 +187,7 @@ fn run(
     match current(record, situation).map(|container| (container, &container.status)) {
         None => launch(record, situation, assignment, need),
         // An earlier run of the agent may have requested its start. That start can take effect at any time, even after
-        // this run has started the container and its program has ended.
+        // this run has started the container and its process has exited.
         Some((container, ContainerStatus::Created)) if !record.is_own(&container.id) => {
             record.remake();
             remove_action(container)
@@ -197,7 +197,7 @@ fn run(
             record.advance(Cause::Start, situation.now);
             Next::Act(Action::Start { instance: container.instance, container: container.id.clone() })
         }
-        // Its stop has not completed yet: repeat it.
+        // The stop has not completed yet: retry it.
         Some((container, ContainerStatus::Running { .. })) if record.ending.is_some() => {
             stop_action(record, container)
         }
@@ -215,7 +215,7 @@ fn run(
     }
 }
 
-/// Returns how the current attempt ended, if it has. An exit code completes a cause that is known already.
+/// Returns how the current attempt terminated, if it has. The exit code is added to a cause that is already known.
 fn has_ended(record: &mut Record, situation: &Situation<'_>) -> Option<Ending> {
     let known = record.ending.take();
     match current(record, situation).map(|container| &container.status) {
@@ -226,7 +226,7 @@ fn has_ended(record: &mut Record, situation: &Situation<'_>) -> Option<Ending> {
         Some(ContainerStatus::Exited { exit_code, oom_killed, finished_at, message, interruption }) => {
             let ending = known.unwrap_or_else(|| Ending {
                 exit_code: None,
-                // A child process that was killed for lack of memory does not matter if the program copes with it.
+                // An OOM-killed child process does not matter if the main process handles it.
                 failure: *exit_code != 0,
                 cause: exit_cause(*exit_code, *oom_killed, message, *interruption),
                 finished_at: None,
@@ -327,7 +327,7 @@ fn rest(record: &Record, situation: &Situation<'_>) -> Next {
     }
 }
 
-/// Returns how an attempt that should not continue has ended, if it has.
+/// Returns how an attempt that was requested to stop has terminated, if it has.
 fn ended_as_wished(record: &mut Record, situation: &Situation<'_>) -> Option<Ending> {
     match current(record, situation).map(|container| &container.status) {
         Some(ContainerStatus::Exited { exit_code, oom_killed, message, finished_at, .. }) => Some(Ending {
@@ -355,7 +355,7 @@ fn tidy(record: &Record, situation: &Situation<'_>) -> Next {
     }
 }
 
-/// The engine did not do the last step: wait for the backoff.
+/// Waits for the backoff if the engine did not perform the last step.
 fn held_up(record: &Record, situation: &Situation<'_>) -> Option<Next> {
     (situation.now < record.retry.not_before).then_some(Next::Wait(Some(record.retry.not_before)))
 }

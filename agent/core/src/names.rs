@@ -20,16 +20,16 @@ use skein_common::{
     service::Protocol,
 };
 
-/// The prefix of a service's name that selects its instances, one by one.
+/// The prefix of a service's name that selects its individual instances.
 const TASKS: &str = "tasks";
 /// The domain of reverse lookups (RFC 1035, 3.5).
 const REVERSE: &str = ".in-addr.arpa";
-/// Names of a removed stack are not left to other name servers for at least this long. A container that still asks for
-/// the stack's `db` must not get the address of a foreign host.
+/// Names of a removed stack are not forwarded upstream for at least this long. A container that still queries the
+/// stack's `db` must not get the address of an external host.
 const GONE_FOR: Duration = Duration::from_secs(3_600);
 const GONE_MAX: usize = 1_024;
 
-/// The type of a question.
+/// The type of a DNS query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// An IPv4 address.
@@ -40,9 +40,9 @@ pub enum Kind {
     Ptr,
     /// Everything that is known.
     Any,
-    /// A type that services never have, such as IPv6 addresses. The name itself may be ours.
+    /// A type that services never have, such as AAAA. This zone may still be authoritative for the name.
     Nothing,
-    /// A type about the tree of names, which is not ours: NS, SOA, keys.
+    /// A type that describes the DNS hierarchy, which this zone does not serve: NS, SOA, keys.
     Other,
 }
 
@@ -62,9 +62,9 @@ pub enum Fact {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The name is ours. Without facts, it has nothing of the requested type.
+    /// This zone is authoritative for the name. An empty list means that it has no record of the requested type.
     Facts(Vec<Fact>),
-    /// The name would be ours, but no service has it.
+    /// This zone is authoritative for the name, but no service has it.
     NoSuchName,
     /// The query is left to upstream name servers.
     NotOurs,
@@ -78,7 +78,7 @@ pub struct Zone {
     whole: BTreeMap<String, ServiceId>,
     /// By stack and the name within it.
     short: BTreeMap<(String, String), ServiceId>,
-    /// The same for aliases, which services may share.
+    /// Like `short`, for aliases, which services may share.
     aliases: BTreeMap<(String, String), Vec<ServiceId>>,
     stacks: BTreeSet<String>,
     by_address: BTreeMap<Ipv4Addr, ServiceId>,
@@ -92,7 +92,7 @@ struct ParsedName<'a> {
     protocol: Option<Protocol>,
     /// Only this port.
     port: Option<u16>,
-    /// The question is about instances instead of the service; `instance` limits it to one.
+    /// The query is for the instances instead of the service; `instance` limits it to one.
     tasks: bool,
     instance: Option<InstanceId>,
     /// `web` or `web.shop`.
@@ -124,7 +124,7 @@ impl Zone {
         zone
     }
 
-    /// Returns the zone that follows `self` at this time. Names of removed stacks stay ours for a while.
+    /// Returns the successor of this zone. It stays authoritative for the names of removed stacks for a while.
     #[must_use]
     pub fn succeed<'a>(
         &self,
@@ -168,7 +168,7 @@ impl Zone {
         }
     }
 
-    /// Returns the service with this virtual address, as `web.shop`. Addresses that no service has are left to others.
+    /// Returns the service with this virtual address, as `web.shop`. Other addresses are left to upstream name servers.
     fn reverse(&self, reversed: &str, kind: Kind) -> Answer {
         let mut bytes = [0u8; 4];
         let mut parts = reversed.rsplit('.');
@@ -198,9 +198,9 @@ impl Zone {
         within(stack, name).or_else(whole).or_else(|| within("", name)).or_else(of_stack).unwrap_or_default()
     }
 
-    /// Whether other name servers must not be asked for this name. This holds for a single word, and for `web.shop` if
-    /// there is a stack `shop`. Otherwise the name of a removed service could resolve to a host on the Internet. Longer
-    /// names are left to others, because a stack may be called `org`.
+    /// Whether this name must not be forwarded upstream. This applies to a single label, and to `web.shop` if there is
+    /// a stack `shop`. Otherwise the name of a removed service could resolve to a host on the Internet. Longer names
+    /// are forwarded, because a stack may be called `org`.
     fn is_ours(&self, stack: &str, name: &str) -> bool {
         match name.split_once('.') {
             None => !name.is_empty(),
@@ -265,7 +265,7 @@ fn facts<'a>(
     let (mut facts, mut known) = (Vec::new(), BTreeSet::new());
     for mut fact in wanted {
         if let Fact::Port { target, .. } = &mut fact {
-            // Below the name as it was asked for, so that the same container can resolve the target.
+            // Use the queried name as the suffix, so that the same container can resolve the target.
             let base = asked.rest;
             *target = if target.is_empty() { base.to_owned() } else { format!("{target}.{TASKS}.{base}") };
         }
@@ -287,7 +287,8 @@ fn virtual_address(service: &ServiceEndpoints, asked: &ParsedName<'_>) -> Vec<Fa
     std::iter::once(Fact::Address(address)).chain(ports).collect()
 }
 
-/// Returns ready instances, at their nodes' addresses; SRV records tell their ports. Hosts that are names are left out.
+/// Returns the node addresses of ready instances; SRV records provide their ports. Nodes that are known by host name
+/// are omitted.
 fn tasks(service: &ServiceEndpoints, asked: &ParsedName<'_>) -> Vec<Fact> {
     let is_asked = |endpoint: &&Endpoint| asked.instance.is_none_or(|instance| instance == endpoint.instance);
     let endpoints = service.ports.iter().filter(|port| asked.wants(port)).flat_map(|port| &port.endpoints);

@@ -16,7 +16,7 @@ use skein_common::{
 
 use crate::container::SeenContainer;
 
-/// A test to be made now. It must always get a result: see [`ProbeResult`].
+/// A check to run now. It must always get a result: see [`ProbeResult`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeRun {
     pub instance: InstanceId,
@@ -28,7 +28,7 @@ pub struct ProbeRun {
     pub target: Option<SocketAddr>,
 }
 
-/// The result of a test.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeResult {
     pub instance: InstanceId,
@@ -78,22 +78,22 @@ struct Life {
 /// The state of one probe.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Track {
-    /// When the last test began.
+    /// When the last check started.
     begun_at: Option<Timestamp>,
     under_way: bool,
     /// The probe has passed at least once.
     passed: bool,
     passes: u32,
-    /// Failures in a row, without those that do not count.
+    /// Consecutive failures, excluding ignored ones.
     failures: u32,
     /// The last verdict; `None` = there is none yet.
     verdict: Option<bool>,
-    /// Why the last test failed; empty when it passed.
+    /// Why the last check failed; empty if it passed.
     cause: String,
 }
 
 impl Probing {
-    /// Starts again for another container, or for another run of the same one.
+    /// Resets the state for a different container, or for a new run of the same one.
     pub(crate) fn watch(
         &mut self,
         container: &str,
@@ -120,7 +120,7 @@ impl Probing {
         if probes.readiness.is_none() { Some(true) } else { self.readiness.verdict }
     }
 
-    /// Why the attempt has to end.
+    /// Returns why the attempt must be terminated, if it must.
     pub(crate) fn fatal(&self, probes: &Probes) -> Option<String> {
         [ProbeKind::Startup, ProbeKind::Liveness].into_iter().find_map(|kind| {
             let track = self.track(kind);
@@ -129,7 +129,7 @@ impl Probing {
         })
     }
 
-    /// Returns what keeps the container from being ready, as far as probes know.
+    /// Returns why the probes consider the container not ready.
     pub(crate) fn complaint(&self, probes: &Probes) -> String {
         let kind = if self.has_started(probes) { ProbeKind::Readiness } else { ProbeKind::Startup };
         let track = self.track(kind);

@@ -7,7 +7,7 @@
 
 use skein_common::instance::{Phase, Progress};
 
-/// Why an attempt moves on.
+/// The cause of a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     Pull,

@@ -21,7 +21,7 @@ pub const OWN: [u8; FIXED] = *b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 const V4_BYTES: usize = 12;
 const V6_BYTES: usize = 36;
 
-/// Why the bytes are no valid header.
+/// Why the bytes are not a valid header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHeader {
     #[error("it does not start with the PROXY protocol v2 signature")]

@@ -44,7 +44,7 @@ impl Checkpoint {
     }
 
     /// # Errors
-    /// When the bytes are no checkpoint that this version can read.
+    /// The bytes are not a checkpoint that this version can read.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
         rmp_serde::from_slice(bytes)
     }
@@ -61,7 +61,7 @@ pub struct NodeState {
     busy: BTreeSet<InstanceId>,
     /// No master can be reached.
     is_alone: bool,
-    /// Problems of services on this node that are not problems of their instances.
+    /// Node-level problems of services that do not affect the health of their instances.
     warnings: BTreeMap<ServiceId, String>,
     /// Instances that `news` returned before and does not return any more.
     forgotten: Vec<InstanceId>,
@@ -71,7 +71,7 @@ pub struct NodeState {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
     pub actions: Vec<Action>,
-    /// Tests of containers. The result of each must be passed to [`NodeState::probed`].
+    /// Probes to run. The result of each must be passed to [`NodeState::probed`].
     pub probes: Vec<ProbeRun>,
     /// Reconcile again at this time, unless something happens before.
     pub wake_at: Option<Timestamp>,
@@ -129,7 +129,7 @@ impl NodeState {
     /// See [`Assignments::begin_session`].
     ///
     /// # Errors
-    /// The verdict, if a later leader has been obeyed.
+    /// `LowerTerm`, if a leader with a higher term has already been accepted.
     pub fn begin_session(&mut self, term: u64) -> Result<(), UpdateOutcome> {
         self.assignments.begin_session(term)
     }
@@ -148,7 +148,7 @@ impl NodeState {
         self.seen.glance(glance);
     }
 
-    /// Records the result of a test.
+    /// Records the result of a probe.
     pub fn probed(&mut self, result: ProbeResult, now: Timestamp) {
         let assignment = self.assignments.get(result.instance);
         if let (Some(record), Some(assignment)) = (self.records.get_mut(&result.instance), assignment) {
@@ -156,15 +156,15 @@ impl NodeState {
         }
     }
 
-    /// Whether a master can be reached. Only masters can choose another node for an instance that this one cannot run;
-    /// without them the agent tries again and again.
+    /// Sets whether all masters are unreachable. Only masters can move an instance that this node cannot run, so
+    /// without them the agent keeps retrying.
     pub fn set_alone(&mut self, is_alone: bool) {
         if std::mem::replace(&mut self.is_alone, is_alone) && !is_alone {
             self.records.values_mut().for_each(Record::end_postponement);
         }
     }
 
-    /// Sets the problems of services on this node whose instances are well. They are reported with each instance of the
+    /// Sets node-level warnings for services whose instances are healthy. They are reported with each instance of the
     /// service.
     pub fn set_warnings(&mut self, warnings: BTreeMap<ServiceId, String>) {
         self.warnings = warnings;
@@ -240,7 +240,7 @@ impl NodeState {
                     id,
                     instance,
                     attempt,
-                    // The next look shows it.
+                    // Filled in by the next inspection.
                     image: String::new(),
                     status: ContainerStatus::Created,
                     address: None,
@@ -249,7 +249,7 @@ impl NodeState {
                 self.seen.add(at, container);
             }
             (Action::Remove { instance, container }, _) => self.seen.remove(at, *instance, container),
-            // The look that comes with the result shows what these actions did.
+            // The inspection that accompanies the result shows the effect of these actions.
             (Action::Pull { .. } | Action::Create { .. } | Action::Start { .. } | Action::Stop { .. }, _) => {
             }
         }

@@ -39,10 +39,9 @@ pub struct Record {
     /// The engine's id of the image that the last container had; empty = not known.
     #[serde(default)]
     image: String,
-    /// When the attempt's process began.
+    /// When the attempt's process started.
     started_at: Option<Timestamp>,
-    /// Attempts that ended because a process was killed for lack of memory. The kernel's count is lost with the
-    /// container.
+    /// Attempts that terminated because a process was OOM-killed. The kernel's count is lost with the container.
     #[serde(default)]
     oom_kills: u32,
     /// Ports that the image exposes, as they were published for the last container that ran.
@@ -51,9 +50,9 @@ pub struct Record {
     exit_code: Option<i64>,
     /// Why the last attempt ended.
     cause: String,
-    /// What delays this attempt at the moment.
+    /// What is currently delaying this attempt.
     obstacle: String,
-    /// A problem on the node that is not one of the instance.
+    /// A problem with the node rather than the instance.
     #[serde(skip)]
     warning: String,
     /// Why the attempt has terminated, or is being terminated.
@@ -63,7 +62,7 @@ pub struct Record {
     restarts: Restarts,
     /// Kept here because it is still needed when the assignment is gone.
     pub(crate) stop_grace: Duration,
-    /// Nothing is left on the node, as the masters wanted.
+    /// The instance has been removed from the node, as the masters requested.
     pub(crate) gone: bool,
     /// The attempt's container was removed before it started, and must be created again.
     remade: bool,
@@ -78,7 +77,7 @@ pub struct Record {
     was_ready: bool,
     #[serde(skip)]
     pub(crate) probing: Probing,
-    /// The backoff after a step that the engine did not do.
+    /// The backoff after a step that the engine did not perform.
     #[serde(skip)]
     pub(crate) retry: Retry,
     /// The backoff while this node cannot run the instance and no master can choose another node.
@@ -100,7 +99,7 @@ pub(crate) struct Ending {
     /// What stopped it, if it did not exit on its own.
     #[serde(default)]
     pub(crate) interruption: Option<Interruption>,
-    /// One of its processes was killed for lack of memory.
+    /// One of its processes was OOM-killed.
     #[serde(default)]
     pub(crate) out_of_memory: bool,
 }
@@ -116,7 +115,7 @@ impl Ending {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Restarts {
     total: u32,
-    /// Restarts in a row, without a long run between them.
+    /// Consecutive restarts without a long run between them.
     streak: u32,
     /// The times of recent restarts, oldest first; only for policies with a window.
     recent: Vec<Timestamp>,
@@ -231,7 +230,7 @@ impl Record {
     /// Returns the instance's state as it is reported to the masters.
     #[must_use]
     pub fn observed(&self) -> Observed {
-        // A running program has no exit code, and that of the previous attempt says nothing about this one.
+        // A running process has no exit code, and the previous attempt's code does not apply to this one.
         let runs = self.progress.phase.is_running();
         let warns = runs && self.obstacle.is_empty() && !self.warning.is_empty();
         let message = match (self.obstacle.as_str(), self.cause.as_str()) {
@@ -259,12 +258,12 @@ impl Record {
     }
 
     fn touch(&mut self, now: Timestamp) {
-        // Reports of one progress are ordered by this time, so it must not go back either.
+        // Reports with the same progress are ordered by this time, so it must also be monotonic.
         self.at = self.at.max(now);
         self.changed = true;
     }
 
-    /// Moves on within the attempt, if the cause changes anything.
+    /// Advances the phase within the attempt, if the cause changes it.
     pub(crate) fn advance(&mut self, cause: Cause, now: Timestamp) {
         let progress = progress::next(self.progress, cause);
         if self.progress != progress {
@@ -279,7 +278,7 @@ impl Record {
         self.progress.phase == Phase::Ready && self.readiness.is_serving()
     }
 
-    /// The attempt is Ready. From now on it serves requests, or does not.
+    /// Marks the attempt as Ready, and sets whether it is serving requests.
     pub(crate) fn serve(&mut self, serving: bool, now: Timestamp) {
         let readiness = self.readiness.with(serving);
         if self.progress.phase == Phase::Ready && self.readiness != readiness {
@@ -395,7 +394,7 @@ impl Record {
         self.advance(Cause::Refused, now);
     }
 
-    /// This node cannot run the instance now, and no master can choose another node: try again later.
+    /// Schedules a retry when this node cannot run the instance and no master can choose another node.
     pub(crate) fn postpone(&mut self, reason: &str, now: Timestamp) {
         self.set_obstacle(reason, now);
         self.refusals.fail(backoff::REFUSED, now);
@@ -498,7 +497,7 @@ impl Record {
             RestartCondition::None => false,
         };
         if !again {
-            // An interrupted attempt has not done its work, whatever its exit code says.
+            // An interrupted attempt has not finished its work, regardless of its exit code.
             let has_failed = ending.failure || ending.interruption.is_some();
             self.give_up(if has_failed { Cause::GivenUp } else { Cause::Completed }, now);
         } else if let Some(limit) = self.exhausted(policy, now) {
@@ -512,8 +511,8 @@ impl Record {
         }
     }
 
-    /// Begins the next attempt after one that did not fail. If a container is stopped from outside again and again, the
-    /// backoff still grows.
+    /// Starts the next attempt after one that did not fail. The backoff still grows if a container is repeatedly
+    /// stopped externally.
     fn resume(&mut self, interruption: Interruption, of: InstanceId, policy: &RestartPolicy, now: Timestamp) {
         if interruption == Interruption::Stopped {
             self.not_before =

@@ -16,20 +16,20 @@ use skein_common::{
 
 const INSTANCES: u64 = 3;
 
-/// Something that happens to a node.
+/// An event on a node.
 #[derive(Debug, Clone)]
 enum Happening {
-    /// Desired of each instance; `None` = not assigned.
+    /// The desired state of each instance; `None` = not assigned.
     Told([Option<Desired>; 3]),
     Pass,
-    /// One of the steps in flight ends.
+    /// One of the steps in flight completes.
     Step(usize),
     Exit(u64, i64),
     Unhealthy(u64),
     Vanish(u64),
     TimePasses(u64),
     List,
-    /// An old look arrives late.
+    /// A stale container list arrives late.
     LateLook,
     Fault(Fault),
     ImageRemoved,
@@ -105,7 +105,7 @@ fn policy() -> impl Strategy<Value = RestartPolicy> {
 struct Run {
     world: World,
     policy: RestartPolicy,
-    /// Wishes only grow while an instance is assigned.
+    /// The desired state only advances while an instance is assigned.
     wishes: [Option<Desired>; 3],
     late: Option<skein_agent_core::ContainerList>,
 }
@@ -160,7 +160,7 @@ impl Run {
         }
     }
 
-    /// Behind the agent's back.
+    /// Changes a container's status without the agent's involvement.
     fn change(&mut self, number: u64, status: ContainerStatus) {
         let id = instance(number);
         let mut containers = self.world.engine.containers.values_mut();
@@ -169,7 +169,7 @@ impl Run {
         }
     }
 
-    /// Faults stop, and the relist comes that always comes.
+    /// Stops injecting faults, and delivers the periodic container list.
     fn heal(&mut self) {
         self.world.engine.faults.clear();
         self.tell(self.wishes.map(|wish| wish.or(Some(Desired::Run))));
@@ -211,8 +211,8 @@ impl Run {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// Progress never goes back (checked at each pass), one step per instance at a time (there
-    /// too), and once faults stop, what is seen is what is wanted.
+    /// Progress is monotonic and each instance has at most one step in flight (both are checked in every pass). Once
+    /// faults stop, the observed state converges to the desired state.
     #[test]
     fn every_history_converges(policy in policy(), history in proptest::collection::vec(happening(), 0..80)) {
         let mut run = Run { world: World::default(), policy, wishes: [None; 3], late: None };
@@ -224,7 +224,7 @@ proptest! {
         prop_assert_eq!(run.world.pass().actions, vec![], "a fixed point");
     }
 
-    /// The obeyed term and generation never decrease, and a repeated update changes nothing.
+    /// The accepted term and generation never decrease, and a duplicate update changes nothing.
     #[test]
     fn updates_are_obeyed_in_order(updates in proptest::collection::vec((0u64..4, 0u64..6, proptest::option::of(0u64..6)), 1..40)) {
         let mut assignments = Assignments::default();

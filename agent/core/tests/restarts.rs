@@ -67,7 +67,7 @@ fn an_interrupted_attempt_is_repeated_and_is_no_failure() {
         assert_eq!(observed.failed_attempts(), 0);
         assert_eq!((observed.restarts.total, observed.restarts.interrupted), (0, then.0 - 1));
         assert!(observed.message.contains(&interruption.to_string()), "{}", observed.message);
-        // It ends by itself the next time.
+        // The next attempt exits on its own.
         if then.1 == Phase::Ready {
             world.exit(1, 1);
             world.settle();
@@ -144,7 +144,7 @@ fn only_running_ages_restarts() {
     for attempt in [2, 3] {
         world.exit(1, 1);
         world.settle();
-        // The engine is slow, too.
+        // The engine is also slow.
         world.engine.faults = vec![Fault::Create(RuntimeError::Unavailable("busy".to_owned())); 5];
         world.pass_time(seconds(9));
         assert_eq!(world.progress(1), (attempt, Phase::Ready));
@@ -237,7 +237,7 @@ fn without_masters_an_image_is_waited_for() {
         world.settle();
         world.pass_time(seconds(600));
         assert!(world.progress(1).1 < Phase::Running, "{pull:?}");
-        // Somebody has loaded it, or the link is back.
+        // The image was loaded manually, or the network has recovered.
         world.engine.images.insert(model::IMAGE.to_owned());
         world.engine.faults.clear();
         world.pass_time(seconds(60));

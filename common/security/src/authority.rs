@@ -22,7 +22,7 @@ pub(crate) fn pin(key: &[u8]) -> Digest {
     digest(&key_pair::public_key(key))
 }
 
-/// What all certificates have.
+/// The parameters shared by all certificates.
 pub(crate) fn named(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -32,14 +32,14 @@ pub(crate) fn named(name: &str) -> CertificateParams {
 
 fn described(key: &[u8]) -> Option<(CertificateParams, KeyPair)> {
     let mut params = named(&format!("Skein cluster {}", pin(key).short()));
-    // Without a limit on the length of the path: openssl refuses a chain with a limit of zero when keys are exchanged.
+    // No path length constraint: during a key rotation, openssl rejects a chain with a limit of zero.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages.extend([KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign]);
     (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2120, 1, 1));
     Some((params, key_pair::parse(key)?))
 }
 
-/// The authority's own certificate.
+/// The self-signed CA certificate.
 pub(crate) fn self_signed(key: &[u8]) -> Certificate {
     let made = described(key).and_then(|(params, key)| params.self_signed(&key).ok());
     let Some(certificate) = made else { unreachable!("{IMPOSSIBLE}") };

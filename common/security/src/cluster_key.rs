@@ -31,11 +31,12 @@ const FORMER: (&str, &str) =
     ("-----BEGIN FORMER SKEIN CLUSTER KEY-----", "-----END FORMER SKEIN CLUSTER KEY-----");
 const LOCKED: (&str, &str) =
     ("-----BEGIN LOCKED SKEIN CLUSTER KEY-----", "-----END LOCKED SKEIN CLUSTER KEY-----");
-/// Before the pin in a locked file.
+/// The prefix of the pin line in a locked file.
 const PIN: &str = "pin ";
 /// The name under which a locked key is encrypted. No secret can have this name.
 const LOCKED_NAME: &str = "locked cluster key";
-/// Certificates that lead to former keys. Each adds half a kilobyte to every handshake, and clients follow at most six.
+/// Maximum number of cross-signed certificates for previous keys. Each adds half a kilobyte to every handshake, and
+/// clients follow at most six.
 const GENERATIONS: usize = 5;
 /// Characters of base64 on a line.
 const LINE: usize = 64;
@@ -46,8 +47,8 @@ pub struct ClusterKey {
     secret: [u8; 32],
     /// PKCS #8.
     authority: Vec<u8>,
-    /// If this key replaced another one: the certificate of its authority, signed by the former authority; then the same of
-    /// the former key, and so on.
+    /// The cross-signing chain after key rotations: this CA's certificate signed by the previous CA, then the previous
+    /// CA's certificate signed by its predecessor, and so on.
     former: Vec<CertificateDer<'static>>,
     /// Pins and secrets of all keys that this one replaced, which old backups need.
     former_secrets: Vec<(Digest, [u8; 32])>,
@@ -69,10 +70,10 @@ pub enum ClusterKeyError {
 }
 
 impl ClusterKey {
-    /// A new key.
+    /// Generates a key.
     ///
     /// # Panics
-    /// If the operating system has no random numbers.
+    /// If the operating system cannot provide random numbers.
     #[must_use]
     pub fn generate() -> Self {
         Self {
@@ -83,10 +84,10 @@ impl ClusterKey {
         }
     }
 
-    /// A new key that replaces this one. It also decrypts what this one encrypted.
+    /// Generates a key that replaces this one. It can also decrypt data encrypted with this one.
     ///
     /// # Panics
-    /// If the operating system has no random numbers.
+    /// If the operating system cannot provide random numbers.
     #[must_use]
     pub fn successor(&self) -> Self {
         let mut new = Self::generate();
@@ -139,7 +140,7 @@ impl ClusterKey {
                 fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
             io::Write::write_all(&mut file, self.to_text().as_bytes())?;
             file.sync_all()?;
-            // Unlike a rename, this never replaces a key. And a crash leaves no half of one.
+            // Unlike a rename, a hard link never replaces an existing key. A crash cannot leave a partial file either.
             let linked = fs::hard_link(&beside, path);
             fs::remove_file(&beside)?;
             linked
@@ -227,7 +228,7 @@ impl ClusterKey {
         authority::pin(&self.authority)
     }
 
-    /// Pins of the keys that this one replaced, the last one first.
+    /// Pins of the keys that this one replaced, most recent first.
     pub fn former_pins(&self) -> impl Iterator<Item = Digest> {
         self.former_secrets.iter().map(|(pin, _)| *pin)
     }
@@ -271,7 +272,7 @@ fn block((begin, end): (&str, &str), bytes: &[u8]) -> String {
     format!("{begin}\n{}\n{end}\n", lines.join("\n"))
 }
 
-/// The content of all blocks of one kind; `None` if one of them is damaged.
+/// The content of all blocks of one kind; `None` if any of them is corrupt.
 fn blocks(text: &str, (begin, end): (&str, &str)) -> Option<Vec<Vec<u8>>> {
     let decoded = text.split(begin).skip(1).map(|rest| {
         let (lines, _) = rest.split_once(end)?;

@@ -36,26 +36,26 @@ use crate::{
     tls::{self, Successor, TlsClient},
 };
 
-/// How a client knows the other side, and shows who it is itself.
+/// How a client verifies the server and authenticates itself.
 #[derive(Clone, Default)]
 pub enum Trust {
     /// Plain text, for clusters without a cluster key.
     #[default]
     Plain,
     Tls {
-        /// Tried in this order. There are several only between masters, while the cluster key is replaced.
+        /// Tried in this order. There are several only between masters, during a cluster key rotation.
         clients: TlsClients,
-        /// While this is true, the connection falls back to plain text: the cluster is being secured, and the other side
+        /// While this is true, the connection falls back to plaintext: the cluster is migrating to TLS, and the peer
         /// may not have the cluster key yet.
         falls_back: Arc<AtomicBool>,
         successor: Successor,
     },
 }
 
-/// The clients of a [`Trust`]. Connections that exist stay as they are when others are stored.
+/// The TLS clients of a [`Trust`]. Replacing them does not affect existing connections.
 pub type TlsClients = Arc<ArcSwap<Vec<TlsClient>>>;
 
-/// Which keys a [`Trust`] uses. It differs after they were replaced.
+/// Identifies the keys that a [`Trust`] uses. It changes when they are rotated.
 #[derive(Debug, Clone)]
 pub struct TrustVersion(Option<Arc<Vec<TlsClient>>>);
 
@@ -107,7 +107,7 @@ impl Trust {
         matches!(self, Self::Plain)
     }
 
-    /// The pin by which to know the cluster from now on, if a master has proved that the cluster key was replaced.
+    /// The cluster's new pin, if a master has proved that the cluster key was rotated.
     #[must_use]
     pub fn successor(&self) -> Option<Digest> {
         match self {
@@ -204,11 +204,11 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// Says what to do about a refused certificate.
+/// Adds instructions for the user to a certificate error.
 fn explained(refused: io::Error) -> io::Error {
     let cause = refused.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(error)) = cause else { return refused };
-    // Only masters expect one certain key.
+    // Only masters require one specific key.
     if *error == CertificateError::ApplicationVerificationFailure {
         return io::Error::other(
             "the other master has a different cluster key: if the key was rotated while one of the two \

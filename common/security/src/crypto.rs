@@ -25,7 +25,7 @@ pub fn digest(bytes: &[u8]) -> Digest {
     digest
 }
 
-/// A key for one purpose out of a secret.
+/// Derives a key for one purpose from a secret.
 pub(crate) fn derive(secret: &[u8; 32], purpose: &str, salt: &[u8]) -> [u8; 32] {
     let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
     let mut key = [0; 32];
@@ -41,7 +41,7 @@ pub(crate) fn derive(secret: &[u8; 32], purpose: &str, salt: &[u8]) -> [u8; 32] 
 /// Random bytes from the operating system.
 ///
 /// # Panics
-/// If it has none: nothing could be kept secret then.
+/// If it cannot provide any, because nothing could be kept secret without them.
 #[must_use]
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];

@@ -18,16 +18,16 @@ use crate::{
     key_pair::{new_key, parse},
 };
 
-/// Servers' certificates are accepted by clients whose clock is this much behind.
+/// Certificates are backdated by this much, so that clients whose clock is behind accept them.
 const BEFORE: Duration = Duration::from_hours(24 * 7);
-/// Masters make a new certificate every day, and at each start.
+/// The validity period. Masters issue a new certificate daily and at each start.
 const LIFE: Duration = Duration::from_hours(24 * 90);
 /// The server name that Skein's own clients request, regardless of the address they connect to.
 pub const API_NAME: &str = "api.skein";
 /// Like [`API_NAME`], but for agents. A master requests a client certificate only for this name.
 pub const NODES_NAME: &str = "nodes.skein";
 
-/// The digest of the public key in a certificate, by which nodes and authorities are known.
+/// The digest of a certificate's public key, which identifies nodes and CAs.
 #[must_use]
 pub fn key_digest(certificate: &CertificateDer<'_>) -> Option<Digest> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
@@ -61,7 +61,7 @@ pub fn for_api(cluster: &ClusterKey, names: &[String], now: SystemTime) -> Issue
     let certificate = authority::sign(cluster.authority().secret_pkcs8_der(), params, &key);
     let authorities = match cluster.former() {
         [] => vec![cluster.authority_certificate()],
-        // The first of them has the present authority's key, and is signed by the former one.
+        // The first of them has the current CA's key and is signed by the previous CA.
         former => former.to_vec(),
     };
     Issued { chain: [vec![certificate], authorities].concat(), key: key.into() }

@@ -5,13 +5,13 @@
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData as _};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-/// The library could not make a key or a certificate: a fault in this crate.
+/// The panic message if the library cannot generate a key or a certificate, which would be a bug in this crate.
 pub(crate) const IMPOSSIBLE: &str = "P-256 keys and certificates with valid names can always be made";
 
-/// A new private key, PKCS #8.
+/// Generates a private key in PKCS #8 format.
 ///
 /// # Panics
-/// If the operating system has no random numbers.
+/// If the operating system cannot provide random numbers.
 #[must_use]
 pub fn new_key() -> Vec<u8> {
     let Ok(key) = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256) else { unreachable!("{IMPOSSIBLE}") };
@@ -27,7 +27,7 @@ pub(crate) fn is_key(key: &[u8]) -> bool {
     parse(key).is_some()
 }
 
-/// The public key (SubjectPublicKeyInfo) of a private one; empty if it is none.
+/// The public key (SubjectPublicKeyInfo) of a private key; empty if the key is invalid.
 #[must_use]
 pub fn public_key(key: &[u8]) -> Vec<u8> {
     parse(key).map(|key| key.subject_public_key_info()).unwrap_or_default()

@@ -131,7 +131,7 @@ pub fn masters_name(pin: Digest) -> String {
     format!("{}.masters.skein", pin.short())
 }
 
-/// The pin of the authority that has followed on the known one. It is empty until a master has proved it.
+/// The pin of the CA that replaced the pinned one. It is empty until a master has proved the rotation.
 #[derive(Debug, Clone, Default)]
 pub struct Successor(Arc<OnceLock<Digest>>);
 
@@ -209,8 +209,8 @@ macro_rules! check_signatures {
     };
 }
 
-/// Accepts any certificate of a client. Its signature proves that the client has the key; whether the key is known is
-/// decided with each call.
+/// Accepts any client certificate. The handshake signature proves that the client holds the key; whether the key is
+/// known is checked on each call.
 #[derive(Debug)]
 struct AnyKey(Arc<CryptoProvider>);
 
@@ -241,7 +241,7 @@ impl ClientCertVerifier for AnyKey {
     check_signatures!();
 }
 
-/// Accepts only certificates with one key.
+/// Accepts only certificates with one specific key.
 #[derive(Debug)]
 struct SameKey {
     digest: Digest,
@@ -294,8 +294,8 @@ impl ServerCertVerifier for SameKey {
     check_signatures!();
 }
 
-/// Accepts a certificate that the authority with this key has signed, or one that followed on it. Servers send the
-/// certificates of their authority and of the former ones, too, the present one first.
+/// Accepts a certificate signed by the pinned CA or one of its successors. Servers send the certificates of their
+/// current CA and of its predecessors, in that order.
 #[derive(Debug)]
 struct Pinned {
     pin: Digest,
@@ -334,7 +334,7 @@ impl ServerCertVerifier for Pinned {
             && pin != self.pin
             && self.signed_by(present)?.verify_server_cert(certificate, &[], name, ocsp, now).is_ok()
         {
-            // Later connections prove the same.
+            // Later connections prove the same successor.
             let _is_known = self.successor.0.set(pin);
         }
         Ok(verified)
@@ -446,7 +446,7 @@ mod tests {
             assert_eq!(handshake(&server.users, &client, server_name(false)), Ok(None));
             assert_eq!(successor.get(), expected);
         }
-        // The former key cannot replace the new one, and another successor of it is not this cluster.
+        // The old key cannot replace the new one, and a different successor of the old key is not this cluster.
         for other in [&first, &first.successor()] {
             let server = ApiServer::new(other, &[], SystemTime::now()).unwrap();
             let client = Arc::new(client_of(second.pin()).unwrap());

@@ -15,7 +15,7 @@ const SECRET: usize = 20;
 const PIN: usize = 32;
 const CHECKSUM: usize = 4;
 
-/// What a token is for, which its prefix shows.
+/// The purpose of a token, indicated by its prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// A machine joins the cluster.
@@ -40,7 +40,7 @@ impl Purpose {
         }
     }
 
-    /// Whether the token tells which cluster to expect, because it is for a first contact.
+    /// Whether the token contains the cluster's pin, because it is used for first contact.
     const fn names_cluster(self) -> bool {
         matches!(self, Self::Join | Self::Login)
     }
@@ -55,7 +55,7 @@ pub struct TokenText {
     pub pin: Option<Digest>,
 }
 
-/// The text is no token.
+/// The string is not a valid token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "incomplete token: a token starts with skj_, skl_, skt_ or sku_; part of it may have been \
@@ -70,13 +70,13 @@ impl TokenText {
         Self { purpose, secret: random(), pin: purpose.names_cluster().then_some(pin) }
     }
 
-    /// What the cluster stores of the token.
+    /// The digest that the cluster stores instead of the token.
     #[must_use]
     pub fn digest(&self) -> Digest {
         digest(self.to_string().as_bytes())
     }
 
-    /// The [digest](Self::digest) of a token, without reading it: each token has only one spelling.
+    /// The [digest](Self::digest) of a token, without parsing it. Each token has only one encoding.
     #[must_use]
     pub fn digest_of(text: &str) -> Digest {
         digest(text.trim().as_bytes())

@@ -29,7 +29,7 @@ const HEAD_WITHIN: Duration = Duration::from_secs(150);
 /// Delay before another attempt to bind an address that is in use.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 
-/// Writes the current metrics. This may take some milliseconds, so it runs where it blocks no other task.
+/// Renders the current metrics. This may take several milliseconds, so it runs where it cannot block other tasks.
 pub type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// Serves metrics on `address` until `stop`.
@@ -70,7 +70,7 @@ pub async fn serve_on(listener: TcpListener, render: Render, stop: CancellationT
             None | Some(None) => return,
             Some(Some((place, Ok((stream, _))))) => {
                 let (render, stop) = (Arc::clone(&render), stop.clone());
-                // Not tracked: the task ends with the token and owns nothing.
+                // Not tracked: the task exits when the token is cancelled, and does not own anything.
                 tokio::spawn(async move {
                     stop.run_until_cancelled(attend(stream, render)).await;
                     drop(place);

@@ -6,7 +6,7 @@ use std::{error::Error, fs, io, path::PathBuf};
 
 use serde::de::DeserializeOwned;
 
-/// `EX_USAGE`: wrong usage or configuration.
+/// `EX_USAGE`: invalid usage or configuration.
 pub const EXIT_USAGE: u8 = 64;
 const MAX_NAME: usize = 63;
 
@@ -24,13 +24,13 @@ pub enum ConfigError {
     File { file: PathBuf, message: String },
     #[error("{}", .0.join("\n"))]
     Invalid(Vec<String>),
-    /// The user asked for the manual pages instead of starting the program. Like help, this is not an error.
+    /// The user requested the manual pages instead of starting the daemon. Like help, this is not an error.
     #[error("manual pages written")]
     ManualWritten,
 }
 
 impl ConfigError {
-    /// Prints the error, or the help that was asked for, and returns the exit code.
+    /// Prints the error or the requested help, and returns the exit code.
     #[must_use]
     pub fn tell(&self, program: &str) -> u8 {
         match self {
@@ -54,7 +54,7 @@ pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// Writes a manual page for the program and for each of its commands into a folder.
+/// Writes a manual page for the binary and for each of its commands to a directory.
 #[must_use]
 pub fn write_manual(program: clap::Command, folder: PathBuf) -> ConfigError {
     match clap_mangen::generate_to(program, &folder) {

@@ -23,7 +23,7 @@ use std::{
 
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
-/// The most sockets that Linux passes with one message is 253.
+/// Linux passes at most 253 sockets per message.
 const SOCKETS_MAX: usize = 250;
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -83,7 +83,7 @@ impl ServiceManager {
             None => SocketAddr::from_pathname(&self.socket)?,
         };
         let connection = UnixDatagram::unbound()?;
-        // systemd reads at once, unless the machine is in trouble.
+        // systemd reads immediately, unless the machine is overloaded or failing.
         connection.set_write_timeout(Some(PATIENCE))?;
         connection.connect_addr(&address)?;
         let rights = SendAncillaryMessage::ScmRights(sockets);

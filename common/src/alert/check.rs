@@ -174,7 +174,7 @@ impl Receiver {
     }
 }
 
-/// Checks the form of a URL. Whether the masters can send requests to it is decided there (`http`).
+/// Checks the syntax of a URL. The masters decide whether they can send requests to it (`http`).
 fn check_url(field: &str, url: &str, found: &mut Violations) {
     let is_web = url.starts_with("http://") || url.starts_with("https://");
     if !is_web || url.len() > 2_048 || url.contains(|c: char| c.is_whitespace() || c.is_control()) {
@@ -205,7 +205,7 @@ impl EmailTarget {
     }
 }
 
-/// Checks only the form. The mail server decides whether the address exists.
+/// Checks only the syntax. The mail server decides whether the address exists.
 fn is_mailbox(text: &str) -> bool {
     let address = text.split_once('<').map_or(text, |(_, rest)| rest.trim_end_matches('>'));
     let parts = address.split_once('@');

@@ -82,7 +82,7 @@ impl Latencies {
         self.0.values().fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// The latency that this fraction (0 to 1) of all does not exceed; `None` when nothing was counted.
+    /// The latency at this quantile (0 to 1); `None` if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, part: f64) -> Option<Duration> {
         let rank = (part.clamp(0.0, 1.0) * self.count() as f64).max(1.0);

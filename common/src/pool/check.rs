@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{MAX_POOL_NODES, NodeTemplate, PoolPace, PoolSpec, ProviderSpec};
 use crate::{Violations, constraint::POOL_LABEL};
 
-/// Names of nodes begin with the name of their pool.
+/// Node names start with the name of their pool.
 const MAX_NAME: usize = 40;
 const MAX_ARGUMENTS: usize = 64;
 const MAX_COST_MILLI: u64 = 1_000_000_000_000;
@@ -94,7 +94,7 @@ impl ProviderSpec {
     }
 }
 
-/// Only programs that an operator has put into the providers' folder may run.
+/// Only executables that an operator has placed in the providers directory may run.
 fn check_command(field: &str, command: &[String], found: &mut Violations) {
     let Some(program) = command.first() else {
         found.add(field, "an executable is required: a file name in the masters' provider directory");
@@ -117,7 +117,7 @@ fn check_command(field: &str, command: &[String], found: &mut Violations) {
 
 impl NodeTemplate {
     fn check(&self, provider: &ProviderSpec, found: &mut Violations) {
-        // A server of the protocol can describe its nodes itself.
+        // An external gRPC provider can describe its own nodes.
         let may_be_told = matches!(provider, ProviderSpec::ExternalGrpc(_) | ProviderSpec::Static);
         let capacity = self.capacity;
         if !may_be_told && (capacity.cpu_millis == 0 || capacity.memory_bytes == 0) {

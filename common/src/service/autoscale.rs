@@ -79,7 +79,7 @@ pub enum AutoscaleMode {
     Reactive,
     /// The forecast. Measurements are used only while no forecast is reliable enough.
     Predictive,
-    /// The larger number of both.
+    /// The larger of the two.
     #[default]
     Hybrid,
     /// Only the scheduled minimums.

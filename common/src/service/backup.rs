@@ -15,14 +15,14 @@ use super::{
 };
 use crate::{Timestamp, Violations};
 
-/// Keeps a mistyped number from keeping everything.
+/// Prevents a mistyped number from retaining every backup.
 const MAX_KEPT: u32 = 1_000;
 const MAX_LINE: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupPolicy {
-    /// When each replica is backed up; empty = only by hand.
+    /// When each replica is backed up; empty = only on demand.
     pub cron: String,
     /// IANA name; empty = UTC.
     pub time_zone: String,
@@ -40,7 +40,7 @@ pub struct BackupPolicy {
 pub struct NodeLossRestore {
     /// How long the node must have been down. A machine that restarts keeps its replicas.
     pub after: Duration,
-    /// The backup may have been this old when the node was lost; `None` = no two scheduled backups may be missing.
+    /// Maximum age of the backup when the node was lost; `None` = at most one scheduled backup may be missing.
     pub max_age: Option<Duration>,
 }
 
@@ -93,7 +93,7 @@ impl BackupPolicy {
     #[must_use]
     pub fn due(&self, last: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
         let calendar = self.calendar()?.ok()?;
-        // A backup of the future was made with a wrong clock.
+        // A backup dated in the future was taken with an incorrect clock.
         last.map_or(Some(now), |last| calendar.after(last.min(now)))
     }
 

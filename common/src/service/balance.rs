@@ -131,7 +131,7 @@ pub struct ActiveCheck {
 pub enum BalanceMode {
     /// Balances connections, whatever protocol they carry.
     Tcp,
-    /// Balances single requests: HTTP/1.1, HTTP/2, gRPC, WebSocket.
+    /// Balances individual requests: HTTP/1.1, HTTP/2, gRPC, WebSocket.
     Http,
 }
 

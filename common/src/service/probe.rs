@@ -21,7 +21,7 @@ pub const DEFAULT_PROBE_START_INTERVAL: Duration = Duration::from_secs(1);
 /// More frequent probes would cause noticeable load.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
-/// A probe that hangs occupies one of the places for concurrent probes.
+/// A hanging probe occupies one of the slots for concurrent probes.
 const MAX_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const MAX_COUNT: u32 = 1_000;
 const MAX_HEADERS: usize = 32;

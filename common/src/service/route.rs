@@ -162,7 +162,7 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
     }
 }
 
-/// Why the text is not a valid host. `*` can only replace whole labels at the beginning.
+/// Why the string is not a valid host. `*` can only replace whole labels at the beginning.
 fn wrong_host(host: &str) -> Option<&'static str> {
     let name = host.strip_prefix("*.").unwrap_or(host);
     let is_label = |label: &str| {

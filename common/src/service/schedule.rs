@@ -31,7 +31,7 @@ pub const DEFAULT_TOLERANCE: Duration = Duration::from_secs(60);
 /// Maximum length of a scheduled service's name, because its runs are called `<name>-<time>`.
 pub const MAX_SCHEDULED_NAME: usize = 46;
 const MAX_KEPT: u32 = 1_000;
-/// Maximum length of a cron line.
+/// Maximum length of a cron expression.
 const MAX_LINE: usize = 256;
 
 /// When a job runs, and how its runs are handled.

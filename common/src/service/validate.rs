@@ -20,7 +20,7 @@ const MAX_PORTS: usize = 1024;
 const MAX_GANG: u32 = 4_096;
 /// Specs are stored in the Raft log, so one must be small compared with a batch of the log.
 const MAX_TEXT_BYTES: usize = 256 * 1024;
-/// Docker refuses a lower memory limit.
+/// Docker rejects a lower memory limit.
 const MIN_MEMORY_LIMIT: u64 = 6 * 1024 * 1024;
 /// The limit of the kernel (`PID_MAX_LIMIT`).
 const MAX_PIDS: u32 = 1 << 22;

@@ -1,6 +1,6 @@
-//! The protocols of other projects that Skein speaks, generated from the `.proto` files of this folder.
+//! Third-party protocols that Skein implements, generated from the `.proto` files in this directory.
 //!
-//! `skein-proto` exports them. They use no domain type, so a change in `common` does not compile them again.
+//! `skein-proto` re-exports them. They do not use domain types, so a change in `common` does not recompile them.
 
 /// The cloud providers of the Kubernetes cluster autoscaler.
 #[allow(clippy::all, clippy::pedantic, clippy::large_futures)]

@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     generate(&root(), &root().join("generated"))
 }
 
-/// The folder of `skein-proto`.
+/// The directory of `skein-proto`.
 fn root() -> PathBuf {
     let mut folder = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     folder.pop();
@@ -37,7 +37,7 @@ fn generate(root: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     // Unlike `file_descriptor_set()`, this keeps our own options.
     fs::write(out.join("skein.bin"), compiler.encode_file_descriptor_set())?;
     fs::write(out.join("access.rs"), access_table(&compiler.descriptor_pool())?)?;
-    // Large and seldom there: every future that holds a spec would hold room for them.
+    // Large and rarely set: unboxed, they would enlarge every future that holds a spec.
     let mut configured = tonic_prost_build::configure().out_dir(out).codec_path(CODEC).bytes(".skein.v1");
     for seldom in [
         "ContainerSpec.probes",
@@ -75,7 +75,7 @@ fn has_plain_fields(message: &MessageDescriptor) -> bool {
         && message.child_messages().all(|child| child.is_map_entry() && has_plain_fields(&child))
 }
 
-/// The path of each call with the number of its access and whether it answers with a stream, sorted by path.
+/// Lists each call's path, its access level as a number, and whether its response is a stream. Sorted by path.
 fn access_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let option =
         pool.get_extension_by_name("skein.v1.access").ok_or("the option skein.v1.access is missing")?;

@@ -1,4 +1,4 @@
-//! The `.proto` files from which code is generated. The build script of `skein-proto` uses this file, too.
+//! The `.proto` files that code is generated from. The build script of `skein-proto` also uses this file.
 
 use std::{
     fs, io,
@@ -7,10 +7,10 @@ use std::{
 
 /// Skein's own API, and the protocols of other projects.
 pub const FOLDERS: [&str; 2] = ["skein/v1", "external"];
-/// The file in `generated` that has the [`checksum`] of its sources.
+/// The file in `generated` that holds the [`checksum`] of its sources.
 pub const CHECKSUM_FILE: &str = "sources.sum";
 
-/// The `.proto` files of a folder, sorted.
+/// The `.proto` files in a directory, sorted.
 pub fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));

@@ -13,10 +13,10 @@ use skein_common::{
 use super::{duration_from_wire, duration_to_wire, timestamp_to_wire};
 use crate::v1;
 
-/// Bounds the recursion. Validation refuses such deep routes anyway.
+/// Bounds the recursion. Validation rejects such deep routes anyway.
 const MAX_DEPTH: usize = 16;
 
-/// Reports all errors of form. The masters check the content (`master/metrics`).
+/// Reports all structural errors. The masters check the content (`master/metrics`).
 impl TryFrom<v1::AlertConfig> for AlertConfig {
     type Error = Violations;
 

@@ -55,7 +55,7 @@ pub(super) fn balance_policy(door: &mut Door<'_>, wire: v1::BalancePolicy) -> Ba
         proxy_from: trusted(door, "proxy_from", &wire.proxy_from),
         forwarded_from: trusted(door, "forwarded_from", &wire.forwarded_from),
         weights: wire.weights.into_iter().map(node_weight).collect(),
-        // A value that is too large is refused by the validation of the spec.
+        // A value that is too large is rejected when the spec is validated.
         canary_permille: wire.canary_permille.map(|permille| u16::try_from(permille).unwrap_or(u16::MAX)),
         check,
         affinity,

@@ -30,7 +30,7 @@ fn scheduling(found: &mut Violations, wire: v1::SchedulingConfig) -> SchedulingC
     SchedulingConfig {
         strategy: placement::strategy(found, "config.scheduling.strategy", wire.strategy),
         weights: wire.weights.map(|wire| weights(found, &wire)).unwrap_or_default(),
-        // A value that is too large becomes the maximum, which validation refuses.
+        // A value that is too large becomes the maximum, which validation rejects.
         preemption_gap: wire.preemption_gap.map(|gap| u8::try_from(gap).unwrap_or(u8::MAX)),
         rebalance: wire.rebalance.map(|wire| rebalance(found, &wire)).unwrap_or_default(),
     }

@@ -18,7 +18,7 @@ pub struct Hello {
     pub term: u64,
     pub description: NodeDescription,
     pub instances: Vec<InstanceReport>,
-    /// The agent can join messages that are sent in parts.
+    /// The agent can reassemble messages that are sent in parts.
     pub joins_parts: bool,
     /// The owners of the other containers on the same engine.
     pub neighbours: Vec<(ClusterId, NodeId)>,

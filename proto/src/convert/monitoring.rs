@@ -39,7 +39,7 @@ impl From<&Monitoring> for v1::Monitoring {
     }
 }
 
-/// Intervals that the masters would refuse are replaced by the nearest valid one.
+/// Intervals that the masters would reject are clamped to the valid range.
 impl TryFrom<v1::Monitoring> for Monitoring {
     type Error = InvalidMessage;
 

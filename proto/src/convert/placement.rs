@@ -18,7 +18,7 @@ pub(super) fn read<T: FromStr<Err: Display>>(found: &mut Violations, field: &str
     text.parse().map_err(|error: T::Err| found.add(field, error.to_string())).ok()
 }
 
-/// A value that is too large becomes the maximum, which `check` refuses.
+/// A value that is too large becomes the maximum, which `check` rejects.
 fn small<T: TryFrom<u32>>(number: u32, largest: T) -> T {
     T::try_from(number).unwrap_or(largest)
 }

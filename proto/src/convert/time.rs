@@ -34,7 +34,7 @@ pub fn duration_to_wire(duration: Duration) -> prost_types::Duration {
     }
 }
 
-/// Converts from the wire format and cuts to the millisecond.
+/// Converts from the wire format and truncates to milliseconds.
 ///
 /// # Errors
 /// The time is before the Unix epoch or after the year 9999.

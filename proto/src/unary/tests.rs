@@ -11,7 +11,7 @@ use crate::v1::{
     balance_service_server::{BalanceService, BalanceServiceServer},
 };
 
-/// Answers with one port for each byte of the service's name, and with the request's metadata `call`.
+/// Responds with one port for each byte of the service's name, and with the request's metadata `call`.
 struct Ports;
 
 #[tonic::async_trait]
@@ -70,7 +70,7 @@ fn an_interceptor_knows_the_call_and_its_metadata_travels_both_ways() {
 
 #[test]
 fn each_size_limit_of_a_server_holds_for_its_direction() {
-    // The request has 12 bytes, its answer 20.
+    // The request has 12 bytes, its response 20.
     let limited = |received, sent| {
         let server = BalanceServiceServer::new(Ports);
         ports(server.max_decoding_message_size(received).max_encoding_message_size(sent), "0123456789")

@@ -13,12 +13,12 @@ use skein_shell::clock::now;
 use super::AccessLog;
 use crate::{headers, request_body::Upload};
 
-/// Longest field. Paths and user agents can be as long as a whole head.
+/// Maximum length of a field. Paths and user agents can be as long as a whole request head.
 const FIELD_MAX: usize = 2048;
 const TRACE_PARENT: &str = "traceparent";
 const REQUEST_ID: &str = "x-request-id";
 
-/// What is logged of a request, a TCP connection or a UDP session.
+/// The log entry of a request, a TCP connection or a UDP session.
 #[derive(Debug)]
 pub(crate) struct Record {
     log: AccessLog,
@@ -113,7 +113,7 @@ impl Request {
     }
 }
 
-/// Returns the trace id, the second part of W3C's trace context.
+/// Returns the trace id, the second field of a W3C `traceparent` header.
 fn trace(parent: &str) -> Option<String> {
     let id = parent.split('-').nth(1)?;
     (id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| id.to_owned())
@@ -197,7 +197,7 @@ const fn version(version: Version) -> &'static str {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        // It consists of strings and numbers, so it cannot fail.
+        // The line contains only strings and numbers, so serialization cannot fail.
         if let Ok(line) = serde_json::to_vec(&self.line()) {
             self.log.write(line);
         }

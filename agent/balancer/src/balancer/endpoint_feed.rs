@@ -51,7 +51,7 @@ impl EndpointFeed {
         self.applied.subscribe()
     }
 
-    /// From now on, no generation of an earlier session counts as applied.
+    /// After this call, generations of earlier sessions no longer count as applied.
     pub(super) fn begin_session(&self) {
         let mut newest = self.lock();
         newest.table.begin_session();
@@ -132,7 +132,7 @@ mod tests {
         let feed = EndpointFeed::default();
         feed.begin_session();
         let applied = feed.applied();
-        // The balancer does not take any of them.
+        // The balancer does not consume any of these updates.
         for generation in 1..=100 {
             assert_eq!(feed.apply(everything(generation)), UpdateOutcome::Accepted);
         }
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(*applied.borrow(), AppliedEndpoints { generation: 7, busy: busy.clone() });
         feed.begin_session();
         assert_eq!(*applied.borrow(), AppliedEndpoints { generation: 0, busy: busy.clone() });
-        // A pass that began before the new session ends now.
+        // A pass that started before the new session finishes now.
         feed.publish(&old, busy.clone());
         assert_eq!(*applied.borrow(), AppliedEndpoints { generation: 0, busy });
         feed.apply(everything(2));

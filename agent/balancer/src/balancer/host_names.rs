@@ -84,10 +84,9 @@ impl HostNames {
                 note(&mut self.known, found);
             }
         };
-        // Later answers are returned by `changed`.
+        // Later results are returned by `changed`.
         let _ = time::timeout(RESOLVE_WITHIN, answered).await;
-        // A lookup that is still running counts, too: its answer may change nothing, and the name needs a next
-        // lookup.
+        // Include lookups in progress: their result may change nothing, and the name still needs its next lookup.
         self.known.values().map(|known| known.due.unwrap_or(now + TRY_AGAIN)).min()
     }
 

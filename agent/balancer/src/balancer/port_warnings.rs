@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::Balancer;
 
-/// For each service, what is wrong with its published ports on this node.
+/// For each service, the problem with its published ports on this node.
 pub type PortWarnings = BTreeMap<ServiceId, String>;
 
 impl Balancer {

@@ -48,7 +48,7 @@ impl Balancer {
         self.virtual_addresses = Some(virtual_addresses);
     }
 
-    /// If a container port is published twice, the first of them serves the virtual address, too.
+    /// If a container port is published twice, the first one also serves the virtual address.
     fn virtual_ports(&self, services: &[Arc<ServiceEndpoints>]) -> BTreeMap<Key, VirtualPort> {
         let addresses: BTreeMap<ServiceId, Ipv4Addr> = addresses(services).collect();
         let connections = self.served.iter().map(|served| (served, Protocol::Tcp));
@@ -77,7 +77,7 @@ pub(super) struct VirtualAddresses {
     troubles: BTreeMap<Key, String>,
     addresses: BTreeMap<ServiceId, Ipv4Addr>,
     trouble: String,
-    /// The addresses that an earlier run left behind are removed.
+    /// Whether the addresses left behind by an earlier run have been removed.
     is_clean: bool,
     began: Instant,
 }
@@ -146,7 +146,7 @@ impl VirtualAddresses {
         })
     }
 
-    /// Returns the ports that should be listened on and are not yet.
+    /// Returns the ports that still need a listener.
     fn wanted(&self, virtual_ports: BTreeMap<Key, VirtualPort>) -> Vec<(Key, VirtualPort)> {
         let is_there = |key: &Key| self.addresses.contains_key(&key.0) && !self.listening.contains_key(key);
         virtual_ports.into_iter().filter(|(key, _)| is_there(key)).collect()

@@ -52,13 +52,13 @@ async fn how_long_a_server_waits_is_learned() {
     let closed = idle(&pool, &server, time).await;
     drop(closed);
     while !pool.idle.borrow()[&server.1].waiting.is_empty() {
-        // The end of a connection takes a moment to arrive, even on one machine.
+        // Closing a connection takes a moment to reach the peer, even on the same machine.
         tokio::task::yield_now().await;
         pool.sweep(Instant::now());
     }
     let _young = idle(&pool, &server, time).await;
     assert!(pool.take(server.1, false, !IS_HARMLESS).is_none(), "the server would be about to close it");
-    // No connection was used for long: another server may have the address by now.
+    // No connection was used for a long time, so the address may now belong to another server.
     pool.idle.borrow_mut().get_mut(&server.1).unwrap().waiting.clear();
     pool.sweep(Instant::now() + KNOWN_FOR);
     assert!(pool.idle.borrow().is_empty());

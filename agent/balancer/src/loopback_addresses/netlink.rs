@@ -10,7 +10,7 @@ use netlink_packet_core::{
     NetlinkSerializable, NlasIterator,
 };
 
-/// What `struct ifaddrmsg` takes, before the attributes.
+/// Size of `struct ifaddrmsg`, which precedes the attributes.
 const HEAD: usize = 8;
 const AF_INET: u8 = 2;
 /// The address is only valid on this machine.
@@ -19,7 +19,7 @@ const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFA_LABEL: u16 = 3;
 
-/// What a message is about.
+/// The netlink message type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     New = 20,
@@ -27,7 +27,7 @@ pub enum Kind {
     Get = 22,
 }
 
-/// An address with its label, or a question for all addresses.
+/// An address with its label, or a request for all addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressMessage {
     kind: u16,

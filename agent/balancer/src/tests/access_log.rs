@@ -80,7 +80,7 @@ async fn each_request_is_a_line_with_what_became_of_it() {
         &json!({ "status": 503, "error": "no instance is ready", "path": "/who" }),
     );
 
-    // The policy applies at once, without a restart.
+    // The policy applies immediately, without a restart.
     rig.policy.access_log = false;
     rig.serve(&[&one]).await;
     assert_eq!(rig.get("/who").await.0, 200);

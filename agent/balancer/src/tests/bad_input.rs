@@ -20,17 +20,17 @@ async fn bad_requests_get_the_right_status_and_reach_nobody() {
         ("GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\nconnection: close\r\n\r\n", 400),
         ("GET /\0 HTTP/1.1\r\nhost: a\r\n\r\n", 400),
         ("CONNECT other:22 HTTP/1.1\r\nhost: other:22\r\nconnection: close\r\n\r\n", 405),
-        // It begins like HTTP/2, and is not.
+        // Starts like the HTTP/2 preface, but is invalid.
         ("PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n", 400),
     ] {
         assert_eq!(rig.ask(request).await.0, status, "{request:.40}");
     }
     let tunnel = "GET /headers HTTP/1.1\r\nhost: web\r\nconnection: upgrade, http2-settings, close\r\nupgrade: h2c\r\n\
                   http2-settings: AAMAAABkAAQAAP__\r\n\r\n";
-    // The connection may end before the response was read, because the client is still sending.
+    // The connection may close before the response is read, because the client is still sending.
     let (status, _) = rig.ask(&large).await;
     assert!([0, 431].contains(&status), "{status}");
-    // Garbage after the preface of HTTP/2 ends the connection.
+    // Garbage after the HTTP/2 preface closes the connection.
     let mut stream = rig.connect().await;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let _ = stream.write_all(&[0xff; 4096]).await;
@@ -96,7 +96,7 @@ async fn connections_that_are_reset_or_stay_half_open_harm_nobody() {
         };
         let _ = stream.write_all(said).await;
         if round % 2 == 0 {
-            // A reset instead of an end.
+            // Close with RST instead of FIN.
             socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
         } else if round % 10 == 1 {
             open.push(stream);

@@ -19,7 +19,7 @@ async fn who_ended_here_gets_nothing_until_it_runs_again() {
     let (mine, other) = (TestEndpoint::start(1).await, TestEndpoint::start(2).await);
     let (holds, holdings) = watch::channel(holding(&mine, 1, Phase::Ready));
     let rig = Rig::holding(http(), &[&mine, &other], holdings).await;
-    // Waits until both instances have answered, or until one has answered often and the other never.
+    // Waits until both instances have responded, or until one has responded many times and the other never.
     let settles = async |both: bool| {
         let mut alone = 0;
         loop {

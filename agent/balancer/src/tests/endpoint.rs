@@ -49,7 +49,7 @@ impl TestEndpoint {
         Self::serving(number, true).await
     }
 
-    /// A server of the test itself listens there.
+    /// An endpoint for a server that the test runs itself.
     pub fn at(number: u64, address: SocketAddr) -> Self {
         Self {
             instance: super::instance(number),
@@ -104,7 +104,7 @@ impl TestEndpoint {
         self.served.load(SeqCst)
     }
 
-    /// Closes all connections at once, whatever is in progress.
+    /// Closes all connections immediately, even with requests in flight.
     pub async fn kill(&mut self) {
         self.stop.cancel();
         self.tasks.close();
@@ -112,7 +112,7 @@ impl TestEndpoint {
     }
 }
 
-/// More than all buffers on the way take.
+/// Larger than all buffers along the path together.
 static LARGE: [u8; 32 << 20] = [b'.'; 32 << 20];
 
 async fn serve(
@@ -163,7 +163,7 @@ async fn echo(upgrade: hyper::upgrade::OnUpgrade) {
     }
 }
 
-/// Ends the connection instead of answering.
+/// Closes the connection instead of responding.
 #[derive(Debug, thiserror::Error)]
 #[error("breaks on demand")]
 struct Break;

@@ -31,7 +31,7 @@ use tonic::{
 
 use super::{Rig, TestEndpoint, http};
 
-/// Answers with its number, counts calls and echoes streams.
+/// Responds with its number, counts calls and echoes streams.
 struct Echo {
     number: u64,
     calls: Arc<AtomicU64>,
@@ -52,7 +52,7 @@ impl AgentService for Echo {
         Err(Status::unimplemented("not here"))
     }
 
-    /// A stream of the client's.
+    /// Client streaming.
     async fn push_logs(
         &self,
         call: Call<Streaming<v1::PushLogsRequest>>,
@@ -64,7 +64,7 @@ impl AgentService for Echo {
         Ok(Response::new(v1::PushLogsResponse {}))
     }
 
-    /// One call.
+    /// Unary.
     async fn fetch_config(
         &self,
         call: Call<v1::FetchConfigRequest>,
@@ -76,7 +76,7 @@ impl AgentService for Echo {
         }
     }
 
-    /// Both ways: one answer for each message.
+    /// Bidirectional streaming: one response per message.
     async fn serve_exec(
         &self,
         call: Call<Streaming<v1::ServeExecRequest>>,
@@ -128,7 +128,7 @@ async fn calls_on_one_connection_are_shared_among_instances() {
         who(&mut client).await.unwrap();
     }
     assert_eq!((first.load(SeqCst), second.load(SeqCst)), (5, 5));
-    // More at once than one connection to an instance carries.
+    // More concurrent calls than one connection to an instance can carry.
     let calls: Vec<_> = (0..300)
         .map(|_| {
             let mut client = client.clone();
@@ -325,7 +325,7 @@ async fn a_port_that_is_given_up_says_goodbye_and_ends_what_is_under_way() {
     let mut nothing = rig.update(&[]);
     nothing.services.clear();
     rig.handle.apply_fully(nothing).await.unwrap();
-    // GOAWAY: the stream goes on to its end, a new call needs another connection.
+    // GOAWAY: the open stream runs to completion, but a new call needs another connection.
     for _ in 0..5 {
         messages.send(v1::ServeExecRequest::default()).await.unwrap();
         assert!(stream.message().await.unwrap().is_some());

@@ -20,7 +20,7 @@ fn checked(path: Option<&str>) -> BalancePolicy {
     BalancePolicy { check: Some(check), ..http() }
 }
 
-/// Waits until this many endpoints are out because of their checks.
+/// Waits until health checks have ejected this many endpoints.
 async fn out(rig: &Rig, wanted: usize) {
     let is_out = || {
         let report = rig.handle.meter().read();
@@ -48,7 +48,7 @@ async fn who_fails_its_checks_gets_no_request() {
     for _ in 0..20 {
         assert_eq!(rig.get("/who").await, (200, "1".to_owned()));
     }
-    // Without checks, no endpoint is out because of them.
+    // Disabling checks readmits the endpoints that they ejected.
     rig.policy.check = None;
     rig.serve(&[&one, &two]).await;
     out(&rig, 0).await;

@@ -27,7 +27,7 @@ fn memory() -> u64 {
 async fn idle_connections_cost_little() {
     let one = TestEndpoint::start(1).await;
     let rig = Rig::start(http(), &[&one]).await;
-    // Memory that is allocated only once is allocated now.
+    // Warm up, so that one-time allocations are not measured.
     let mut warm = Vec::new();
     for _ in 0..100 {
         let mut kept = Kept::connect(rig.port).await;
@@ -112,7 +112,7 @@ async fn a_flood_of_resets_leaves_nothing_behind() {
             1 => stream.write_all(b"GET /who HTTP/1.1\r\nho").await.unwrap(),
             _ => stream.write_all(b"GET /hang HTTP/1.1\r\nhost: web\r\n\r\n").await.unwrap(),
         }
-        // Closed with a reset instead of an end.
+        // Close with RST instead of FIN.
         socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
         drop(stream);
     }

@@ -26,7 +26,7 @@ async fn a_request_that_is_too_large_is_refused() {
     assert_eq!(status, 413);
     assert_eq!(said, "skein: web: the request body is larger than 5 bytes, the limit of this service\n");
     assert_eq!(one.served(), 1, "nobody was asked");
-    // Without an announced length.
+    // Without `Content-Length`.
     let pieces = "3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n";
     let read = post("transfer-encoding: chunked", pieces).replace("/echo", "/read");
     assert_eq!(rig.ask(&read).await.0, 413);

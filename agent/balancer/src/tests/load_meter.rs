@@ -88,7 +88,8 @@ async fn failures_have_a_class_and_retries_are_told_apart() {
     let [breaking, good] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
     let mut gone = TestEndpoint::start(3).await;
     gone.kill().await;
-    // One is ejected for long after its first failure. The other stays, because at most half may be out.
+    // One endpoint is ejected for a long time after its first failure. The other stays, because at most half may be
+    // ejected.
     let ejection = Ejection { failures: 1, ..Ejection::default() };
     let policy = BalancePolicy { algorithm: Algorithm::RoundRobin, ejection, ..http() };
     let rig = Rig::start(policy, &[&breaking, &good, &gone]).await;

@@ -46,7 +46,7 @@ impl Manager {
         Self { name, socket, stored: Vec::new() }
     }
 
-    /// Follows the messages so far.
+    /// Processes the messages received so far.
     fn follow(&mut self) {
         let (mut buffer, mut space) = ([0; 256], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(16))]);
         loop {
@@ -106,7 +106,7 @@ async fn no_connection_is_refused_while_the_balancer_restarts() {
     let mut rig = start(&mut manager, 2).await;
     let done = CancellationToken::new();
     let visitors: Vec<_> = (0..4).map(|_| tokio::spawn(visit(port, done.clone()))).collect();
-    // The kernel still distributes connections among the sockets of all threads that there were.
+    // The kernel still distributes connections among the sockets of all earlier threads.
     for count in [1, 3, 2] {
         rig.stop().await;
         let mut waiting = StdTcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
@@ -179,7 +179,7 @@ async fn a_stopping_balancer_finishes_open_requests_and_asks_clients_to_connect_
     let one = TestEndpoint::start(1).await;
     let rig = Rig::start(http(), &[&one]).await;
     let (mut busy, mut idle) = (rig.connect().await, rig.connect().await);
-    // The answer shows that the connection was accepted. Otherwise it would be reset with the listening socket.
+    // The response proves that the connection was accepted. Otherwise it would be reset with the listening socket.
     idle.write_all(b"GET /who HTTP/1.1\r\nhost: web\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
     while !answer.ends_with(b"\r\n\r\n1") {
@@ -191,7 +191,7 @@ async fn a_stopping_balancer_finishes_open_requests_and_asks_clients_to_connect_
         tokio::task::yield_now().await;
     }
     let finish = async {
-        // The idle connection ends while the busy one goes on.
+        // The idle connection is closed while the busy one stays open.
         assert_eq!(idle.read(&mut [0]).await.unwrap(), 0);
         busy.write_all(b"cd").await.unwrap();
         let mut answer = String::new();

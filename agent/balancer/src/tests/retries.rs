@@ -39,7 +39,7 @@ async fn an_instance_that_resets_a_request_is_not_asked_for_ever() {
 async fn a_request_that_breaks_connections_does_not_break_them_all() {
     let breaking = TestEndpoint::start(1).await;
     let rig = Rig::start(in_turn(Upstream::Http1), &[&breaking]).await;
-    // Many requests at once, so that many idle connections remain.
+    // Many concurrent requests, so that many idle connections remain.
     let mut open = Vec::new();
     for _ in 0..24 {
         let mut stream = rig.connect().await;
@@ -77,7 +77,7 @@ async fn frame(stream: &mut TcpStream) -> (u8, u8, u8, Vec<u8>) {
     (head[3], head[4], head[8], rest)
 }
 
-/// Speaks just enough HTTP/2 to refuse its first request, and to answer the next one with the body it received.
+/// Speaks just enough HTTP/2 to reject its first request and echo the body of the next one.
 async fn says_no_first(listener: TcpListener, no: &[u8]) {
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;

@@ -43,7 +43,7 @@ async fn hosts_and_paths_lead_to_their_services() {
     ] {
         assert_eq!(ask(&rig, host, path).await, expected, "{host}{path}");
     }
-    // Each request on a connection is routed by itself, and a changed route needs no new connection.
+    // Each request on a connection is routed individually, so a route change does not need a new connection.
     let mut kept = super::endpoint::Kept::connect(port).await;
     assert_eq!(kept.get("shop.example", "/api").await, said("2"));
     rig.route(&[("shop", &shop, vec![route("shop.example", "/", port)]), ("other", &other, Vec::new())])

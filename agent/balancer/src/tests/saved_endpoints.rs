@@ -20,7 +20,7 @@ async fn what_masters_said_last_is_served_by_the_next_run() {
         Rig::begin(http(), &[&one], |balancer| balancer.with_saved_endpoints(memory.clone(), None)).await;
     let port = rig.port;
     rig.stop().await;
-    // Its threads end a moment later, and accept connections until then.
+    // Its threads exit shortly afterwards, and accept connections until then.
     while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_ok() {
         tokio::task::yield_now().await;
     }

@@ -31,7 +31,7 @@ fn policy() -> BalancePolicy {
     BalancePolicy { slow_start: Duration::ZERO, algorithm: Algorithm::RoundRobin, ..BalancePolicy::default() }
 }
 
-/// A thread has looked up the endpoints and is stopped before it takes a lease. Meanwhile the control task removes
+/// A thread has loaded the endpoints and is preempted before it takes a lease. In the meantime the control task removes
 /// the endpoint, sees no request in flight, and reports this to the masters.
 #[test]
 fn who_looked_before_a_change_takes_from_what_holds_after_it() {

@@ -11,9 +11,9 @@ use tokio::{net::UdpSocket, task::JoinHandle, time};
 
 use super::{Rig, TestEndpoint};
 
-/// For an answer on the same machine.
+/// Timeout for a reply on the same machine.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// An answer that is missing by then was lost. A late answer would be taken for the next one.
+/// A reply that has not arrived by then counts as lost. A late reply would be mistaken for the next one.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
 fn policy() -> BalancePolicy {
@@ -26,7 +26,7 @@ fn policy() -> BalancePolicy {
     }
 }
 
-/// Answers each datagram with its number and the datagram, except `hush`.
+/// Replies to each datagram except `hush` with its number and the datagram.
 pub async fn echo(number: u64) -> (TestEndpoint, JoinHandle<()>) {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -55,7 +55,7 @@ async fn client(rig: &Rig) -> UdpSocket {
     socket
 }
 
-/// Returns the first answer; sends the datagram again if it was lost, as users of UDP do.
+/// Returns the first reply. Resends the datagram if it was lost, as UDP clients do.
 pub async fn ask(client: &UdpSocket, text: &str) -> String {
     ask_every(LOST_AFTER, client, text).await
 }
@@ -110,7 +110,7 @@ async fn who_leaves_gets_no_more_and_its_lease_ends() {
     serve(&mut rig, &[&one]).await;
     let client = client(&rig).await;
     assert_eq!(ask(&client, "a").await, "1:a");
-    // The endpoint owes an answer, so it counts as busy for a while.
+    // The endpoint has not replied yet, so it counts as busy for a while.
     client.send(b"hush").await.unwrap();
     serve(&mut rig, &[&two]).await;
     assert_eq!(ask(&client, "b").await, "2:b");
@@ -128,7 +128,7 @@ async fn an_endpoint_that_is_not_there_is_passed_over() {
     let mut rig = Rig::start(policy(), &[]).await;
     serve(&mut rig, &[&gone, &two]).await;
     for _ in 0..3 {
-        // Some are lost there; each client asks only once, so a late answer is none too many.
+        // Some datagrams are lost there. Each client makes only one request, so a late reply does no harm.
         let answer = ask_every(Duration::from_millis(200), &client(&rig).await, "x").await;
         assert_eq!(answer, "2:x");
     }

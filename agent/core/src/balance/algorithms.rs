@@ -16,7 +16,7 @@ use super::{
 
 /// Random draws before all endpoints are examined.
 const DRAWS: usize = 4;
-/// Attempts when other threads take the last room of the chosen endpoint.
+/// Maximum number of attempts when other threads take the chosen endpoint's last free slot.
 const RACES: usize = 8;
 /// How many endpoints the adaptive algorithm compares (Prequal probes 2 to 5).
 const CANDIDATES: usize = 3;
@@ -28,12 +28,12 @@ const HOT_STEPS: u32 = 20;
 /// et al.: 1 + ε).
 const BOUND: f64 = 1.25;
 
-/// What is known of a request that needs an endpoint.
+/// The properties of a request that affect endpoint selection.
 #[derive(Debug, Clone, Copy)]
 pub struct EndpointRequest<'a> {
     /// Time since the balancer started.
     pub now: Duration,
-    /// The hash of what the policy hashes by; `None` = the request has none.
+    /// The key for consistent hashing; `None` = the request has none.
     pub key: Option<u64>,
     /// The endpoint that the client used before, as [`Lease::mark`]; chosen if it is available.
     pub previous: Option<u64>,
@@ -43,7 +43,7 @@ pub struct EndpointRequest<'a> {
     pub limit: u32,
 }
 
-/// Which endpoints take part in a choice.
+/// Which endpoints are candidates for a selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Among {
     Near,
@@ -74,7 +74,7 @@ impl EndpointSet {
         request: &EndpointRequest<'_>,
         dice: &mut Dice,
     ) -> Result<Lease, NoEndpoint> {
-        // Other threads may take the last room of the chosen endpoint; after a few attempts all are busy.
+        // Other threads may take the chosen endpoint's last free slot. After a few attempts, report all as busy.
         for _ in 0..RACES {
             let Some(index) = self.pick(algorithm, request, dice) else { break };
             match self.lease(index, request.limit, !request.tried.is_empty()) {
@@ -144,7 +144,7 @@ impl EndpointSet {
         members.filter(|(_, member)| self.is_open(member, request))
     }
 
-    /// Endpoints that are out are better than none.
+    /// Falls back to ejected endpoints, which are better than none.
     fn last_resort(&self, request: &EndpointRequest<'_>, dice: &mut Dice) -> Option<usize> {
         let count = self.members.iter().filter(|member| has_room(member, request)).count();
         let nth = usize::try_from(dice.below(count as u64)).unwrap_or(0);

@@ -30,7 +30,7 @@ pub enum Ending {
     Late,
     /// The connection closed before the response arrived.
     Broken,
-    /// The client disconnected, or this node is to blame.
+    /// The client disconnected, or this node caused the failure.
     Abandoned,
 }
 

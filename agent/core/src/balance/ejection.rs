@@ -26,8 +26,8 @@ use super::{
     endpoint_set::{Endpoint, EndpointSet, Lease, Member},
 };
 
-/// How long an endpoint gets no requests after it broke a connection or accepted none. nginx waits ten seconds after the
-/// first failure (`max_fails=1`). A process that was killed is thus hardly tried before the leader removes it.
+/// The cooldown of an endpoint that broke or did not accept a connection. nginx waits ten seconds after the first
+/// failure (`max_fails=1`). A killed process is therefore rarely tried before the leader removes it.
 const REST: Duration = Duration::from_secs(1);
 /// An endpoint's earlier ejections are forgotten after it has been in use for this many times the length of the last one.
 const FORGIVEN_AFTER: u64 = 10;
@@ -38,17 +38,17 @@ pub(super) struct Failures {
     /// The cause of the last failure, as [`cause_code`].
     last_cause: AtomicU8,
     in_row: AtomicU32,
-    /// Health checks in a row whose result differs from `fails_checks`.
+    /// Consecutive health checks whose result differs from `fails_checks`.
     checks_in_row: AtomicU32,
     fails_checks: AtomicBool,
     ejections: AtomicU32,
     /// In milliseconds since the balancer started; zero = it was never ejected.
     ejected_until_ms: AtomicU64,
-    /// End of the rest; zero = it has answered since, or never rested.
+    /// End of the cooldown; zero = the endpoint has responded since, or never had one.
     rests_until_ms: AtomicU64,
 }
 
-/// What should follow from the end of a request, if enough other endpoints are in use.
+/// The action to take after a request, provided that enough other endpoints remain in rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reaction {
     None,
@@ -116,8 +116,8 @@ impl Failures {
         self.ejected_until_ms.store(now_ms.saturating_add(millis(rule.time.saturating_mul(count))), Relaxed);
     }
 
-    /// Counts the result of a health check. Returns whether `fall` failures or `rise` successes in a row now call for a
-    /// change.
+    /// Counts the result of a health check. Returns whether `fall` consecutive failures or `rise` consecutive successes
+    /// have been reached, so that the state should change.
     fn check(&self, is_well: bool, (fall, rise): (u32, u32)) -> bool {
         let fails = self.fails_checks.load(Relaxed);
         if is_well != fails {
@@ -133,7 +133,7 @@ impl Failures {
         self.fails_checks.store(fails, Relaxed);
     }
 
-    /// The endpoint may get requests again at once.
+    /// Returns the endpoint to rotation immediately.
     fn readmit(&self) {
         self.set_fails_checks(false);
         self.ejected_until_ms.store(0, Relaxed);
@@ -150,7 +150,7 @@ impl EndpointSet {
         if reaction == Reaction::None {
             return false;
         }
-        // One at a time: otherwise two threads could each take out the last endpoint that may be out.
+        // Serialized, or two concurrent ejections could together exceed the limit.
         let _turn = self.credit();
         if load.failures.is_ejected(now) || !self.can_spare(load, now) {
             return false;
@@ -165,8 +165,8 @@ impl EndpointSet {
         is_ejected
     }
 
-    /// Records the result of a health check. `rows`: how many failures in a row take an endpoint out, and how many
-    /// successes bring it back. Returns the endpoint if this result has taken it out or brought it back.
+    /// Records the result of a health check. `rows`: how many consecutive failures eject an endpoint, and how many
+    /// successes readmit it. Returns the endpoint if this result ejected or readmitted it.
     pub fn checked(&self, index: usize, is_well: bool, rows: (u32, u32), now: Duration) -> Option<Endpoint> {
         let member = self.members.get(index)?;
         let failures = &member.load.failures;
@@ -181,24 +181,24 @@ impl EndpointSet {
         Some(member.endpoint)
     }
 
-    /// Whether at most half of the endpoints are out if this one is taken out, too.
+    /// Whether this endpoint can be ejected without exceeding half of all endpoints.
     fn can_spare(&self, load: &Arc<Load>, now: Duration) -> bool {
         let others = self.members.iter().filter(|member| !Arc::ptr_eq(&member.load, load));
         (others.filter(|member| member.load.is_out(now)).count() + 1) * 2 <= self.members.len()
     }
 
-    /// The service has no health checks any more: endpoints that failed them get requests again.
+    /// Readmits endpoints that failed health checks, after checks have been disabled for the service.
     pub fn end_checks(&self) {
         self.members.iter().for_each(|member| member.load.failures.set_fails_checks(false));
     }
 
-    /// How many endpoints are out.
+    /// The number of endpoints that are out of rotation.
     #[must_use]
     pub fn out(&self, now: Duration) -> usize {
         self.members.iter().filter(|member| member.load.is_out(now)).count()
     }
 
-    /// When endpoints have left, those that are out may be more than half of the rest: the surplus gets requests again.
+    /// After endpoints are removed, more than half of the rest may be ejected. This readmits the excess.
     pub(super) fn readmit_beyond_half(&self, now: Duration) {
         let out: Vec<&Member> = self.members.iter().filter(|member| member.load.is_out(now)).collect();
         for member in out.iter().skip(self.members.len() / 2) {

@@ -24,11 +24,11 @@ use super::{
 /// The bit of [`Load::leases`] that forbids new leases.
 const CLOSED: u32 = 1 << 31;
 
-/// A failure counts as a response this slow. Otherwise an endpoint that fails at once would look like the fastest.
+/// The latency recorded for a failure. Otherwise an endpoint that fails immediately would appear to be the fastest.
 const FAILED_LATENCY: Duration = Duration::from_secs(1);
 /// The weight of a new sample in the mean: 1/8, as in TCP's round-trip estimate (RFC 6298).
 const SMOOTHING: u64 = 8;
-/// A latency this old counts half, so that a slow endpoint is tried again.
+/// The half-life of a latency sample, so that a slow endpoint is eventually tried again.
 const HALVED_AFTER_MS: u64 = 5_000;
 /// Whether the result of a request counts against the endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum Outcome {
     Success,
     /// No connection, no response in time, a broken connection, or status 502, 503 or 504.
     Failure,
-    /// The endpoint is not to blame.
+    /// The endpoint did not cause the failure.
     Unknown,
 }
 
@@ -51,7 +51,7 @@ pub struct Load {
     latency_at_ms: AtomicU64,
 }
 
-/// Why no lease was given.
+/// Why a lease could not be acquired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NotTaken {
     Full,
@@ -84,7 +84,7 @@ impl Load {
         self.leases.fetch_sub(1, AcqRel);
     }
 
-    /// Allows no new lease, because the endpoint was removed. Call it after the next set was stored.
+    /// Prevents new leases because the endpoint was removed. Call it after the next set has been stored.
     pub fn close(&self) {
         self.leases.fetch_or(CLOSED, AcqRel);
     }

@@ -143,7 +143,7 @@ impl EndpointSet {
 }
 
 impl Endpoint {
-    /// An instance with another address is another endpoint.
+    /// An instance whose address changes counts as a new endpoint.
     const fn key(&self) -> (InstanceId, SocketAddr) {
         (self.instance, self.address)
     }

@@ -7,9 +7,9 @@
 //! counts as idle while a request is in flight. At most [`MAX_LINE`] bytes are buffered, and only for a line that
 //! arrives in fragments.
 
-/// Longest line that may arrive in pieces. Most servers refuse longer ones.
+/// Maximum length of a fragmented line. Most servers reject longer ones.
 const MAX_LINE: usize = 16 << 10;
-/// Requests that a client may send before the first of them is answered: one bit each in [`Requests::heads`].
+/// Maximum number of pipelined requests. Each takes one bit in [`Requests::heads`].
 const MAX_PIPELINED: u32 = 64;
 /// The longest registered method has 17 letters (IANA, HTTP Method Registry).
 const MAX_METHOD: usize = 24;
@@ -20,11 +20,11 @@ pub struct Requests {
     protocol: Protocol,
     from_client: Direction,
     from_instance: Direction,
-    /// Requests that have no final answer yet.
+    /// Requests without a final response.
     open: u32,
-    /// One bit for each open request, the oldest lowest: its method is HEAD, so its answer has no body.
+    /// One bit per open request, oldest in the lowest bit. It is set for HEAD, whose response has no body.
     heads: u64,
-    /// One side has said that the connection ends after the answer.
+    /// One side has announced that the connection closes after the response.
     is_last: bool,
 }
 
@@ -40,19 +40,19 @@ enum Protocol {
 #[derive(Debug, Default)]
 struct Direction {
     message: Message,
-    /// The beginning of a line whose end has not arrived.
+    /// The start of an incomplete line.
     unfinished: Vec<u8>,
 }
 
-/// Where one side is in its current message, and what the head has said of the body.
+/// The parser's position in the current message, and the body framing declared by its head.
 #[derive(Debug, Default)]
 struct Message {
     part: Part,
     length: Option<u64>,
     is_chunked: bool,
-    /// Whatever its headers say: an interim answer, 204, 304, or the answer to HEAD.
+    /// The message has no body regardless of its headers: an interim response, 204, 304, or a response to HEAD.
     is_bodiless: bool,
-    /// `None` = as the version says.
+    /// `None` = the default of the HTTP version.
     stays_open: Option<bool>,
     is_http_1_0: bool,
 }
@@ -63,7 +63,7 @@ enum Part {
     #[default]
     Start,
     Headers,
-    /// Bytes that are left of a body.
+    /// The remaining bytes of a body.
     Body(u64),
     ChunkSize,
     /// The remaining bytes of a chunk, including its line terminator.
@@ -73,7 +73,7 @@ enum Part {
     UntilClose,
 }
 
-/// The bytes are not HTTP/1.1, or are no longer.
+/// The stream is not, or is no longer, HTTP/1.1.
 #[derive(Debug)]
 struct Opaque;
 
@@ -128,7 +128,7 @@ impl Requests {
         self.open
     }
 
-    /// Another protocol is spoken: the connection is all that can be counted.
+    /// Whether the connection carries another protocol, so that only the connection itself can be counted.
     #[must_use]
     pub fn is_opaque(&self) -> bool {
         self.protocol == Protocol::Opaque
@@ -179,7 +179,7 @@ impl Requests {
                 skip_headers(&mut bytes);
             }
             if self.open == 0 && message.part == Part::Start {
-                // A greeting, or an error that answers no request.
+                // A server greeting, or an error without a matching request.
                 return Err(Opaque);
             }
             let Some(line) = next_line(unfinished, &mut bytes)? else { return Ok(()) };
@@ -192,7 +192,7 @@ impl Requests {
                 let (status, is_http_1_0) = status_line(line)?;
                 *message = Message { part: Part::Headers, is_http_1_0, ..Message::default() };
                 if matches!(status, 100 | 102..200) {
-                    // The final answer follows.
+                    // The final response follows.
                     (message.is_bodiless, message.stays_open) = (true, Some(true));
                 } else {
                     answered(status);
@@ -211,7 +211,7 @@ impl Requests {
 }
 
 impl Message {
-    /// Takes what belongs to a body; false = a line is expected.
+    /// Consumes body bytes; false = a line is expected.
     fn skip_body(&mut self, bytes: &mut &[u8]) -> bool {
         let (Part::Body(left) | Part::Chunk(left)) = self.part else {
             if self.part == Part::UntilClose {
@@ -231,7 +231,7 @@ impl Message {
         true
     }
 
-    /// Reads a line behind the first one; true = the head ends with it.
+    /// Parses a line after the start line; true = it ends the head.
     fn read(&mut self, line: &[u8]) -> Result<bool, Opaque> {
         match self.part {
             Part::Headers if line.is_empty() => return Ok(true),
@@ -283,11 +283,12 @@ impl Message {
         self.stays_open.unwrap_or(!self.is_http_1_0)
     }
 
-    /// After the head (RFC 9112, 6.3). `by_default`: what follows when the head names no length.
+    /// Determines the body framing after the head (RFC 9112, 6.3). `by_default` applies if the head does not specify a
+    /// length.
     fn begin_body(&mut self, by_default: Part) -> Result<(), Opaque> {
         self.part = match (self.is_chunked, self.length) {
             _ if self.is_bodiless => Part::Start,
-            // Two sides could read it differently.
+            // Ambiguous framing: the two sides could interpret it differently.
             (true, Some(_)) => return Err(Opaque),
             (true, None) => Part::ChunkSize,
             (false, Some(0)) => Part::Start,
@@ -298,7 +299,7 @@ impl Message {
     }
 }
 
-/// Skips headers that have no influence on where the message ends: their first letters tell.
+/// Skips headers that do not affect framing, which their first letters are enough to show.
 fn skip_headers(bytes: &mut &[u8]) {
     while let [first, second, third, ..] = **bytes
         && !matches!([first | 0x20, second | 0x20, third | 0x20], [b'c', b'o', b'n'] | [b't', b'r', b'a'])
@@ -309,7 +310,7 @@ fn skip_headers(bytes: &mut &[u8]) {
     }
 }
 
-/// The next line without its end; `None` = it has not arrived whole.
+/// Returns the next line without its terminator; `None` = it is incomplete.
 fn next_line<'line, 'sent: 'line>(
     unfinished: &'line mut Vec<u8>,
     bytes: &mut &'sent [u8],
@@ -329,12 +330,12 @@ fn next_line<'line, 'sent: 'line>(
     Ok(is_whole.then(|| without_end(unfinished)))
 }
 
-/// Where the first line feed is. Eight bytes at a time, because this is most of what following a request costs.
+/// Finds the first line feed. It scans eight bytes at a time, because this dominates the cost of tracking a request.
 fn line_end(bytes: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let (chunks, rest) = bytes.as_chunks::<8>();
     for (chunk, from) in chunks.iter().zip((0..).step_by(8)) {
-        // The lowest of the high bits that are set is that of the first byte that is zero now.
+        // The lowest high bit that is set marks the first byte that is now zero.
         let word = u64::from_le_bytes(*chunk) ^ (ONES * u64::from(b'\n'));
         let zeros = word.wrapping_sub(ONES) & !word & (ONES << 7);
         if zeros != 0 {
@@ -355,7 +356,8 @@ fn without_end(line: &[u8]) -> &[u8] {
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
-/// Whether a connection that begins like this may speak HTTP/1.1: so that no other protocol waits for the end of a line.
+/// Whether these first bytes can start an HTTP/1.1 request, so that other protocols are detected without waiting for a
+/// line terminator.
 fn may_be_request(bytes: &[u8]) -> bool {
     let end = bytes.iter().take(MAX_METHOD).position(|byte| !byte.is_ascii_uppercase() && *byte != b'-');
     match end {
@@ -364,7 +366,7 @@ fn may_be_request(bytes: &[u8]) -> bool {
     }
 }
 
-/// Whether it asks for a head only, and whether it is HTTP/1.0.
+/// Returns whether the method is HEAD, and whether the version is HTTP/1.0.
 fn request_line(line: &[u8]) -> Result<(bool, bool), Opaque> {
     let is_http_1_0 = line.ends_with(b" HTTP/1.0");
     if !is_http_1_0 && !line.ends_with(b" HTTP/1.1") || line.starts_with(b"CONNECT ") {

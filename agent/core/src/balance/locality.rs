@@ -6,9 +6,9 @@
 
 use super::{algorithms::EndpointRequest, endpoint_set::EndpointSet};
 
-/// A near endpoint takes this many requests in flight, whatever the others have.
+/// A nearby endpoint takes this many in-flight requests regardless of the load on the others.
 pub(super) const NEAR_FREE: u64 = 8;
-/// Above that, it takes at most this many times what the others have per weight.
+/// Beyond that, it takes at most this multiple of the others' load per unit of weight.
 pub(super) const NEAR_TIMES: u64 = 4;
 const WHOLE: u128 = 1_000;
 
@@ -18,7 +18,7 @@ struct Group {
     in_flight: u64,
     /// In thousandths.
     weight: u64,
-    /// The room below [`NEAR_FREE`], in thousandths of requests.
+    /// The spare capacity below [`NEAR_FREE`], in thousandths of a request.
     free: u64,
 }
 
@@ -31,7 +31,7 @@ impl Group {
             Self {
                 in_flight: sum.in_flight + u64::from(member.load.in_flight()),
                 weight: sum.weight + now,
-                // During slow start the room grows with the weight.
+                // During slow start, the capacity grows with the weight.
                 free: sum.free + NEAR_FREE * now / full,
             }
         })
@@ -49,7 +49,7 @@ impl EndpointSet {
             return true;
         }
         let far = Group::of(self, &self.far, request);
-        // There is room if near / near weight < free + times * far / far weight. Multiplied out, to avoid fractions.
+        // There is capacity if near / near weight < free + times * far / far weight. Multiplied out to avoid fractions.
         let (free, times) = (u128::from(near.free), u128::from(NEAR_TIMES));
         let far_weight = u128::from(far.weight);
         let taken = u128::from(near.in_flight) * WHOLE * far_weight;
@@ -156,7 +156,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever begins and ends, a request goes to a near endpoint exactly as long as those have room.
+        /// For any sequence of requests, a nearby endpoint is chosen if and only if nearby endpoints have capacity.
         #[test]
         fn near_has_its_part_and_no_more(
             near in 1usize..4,

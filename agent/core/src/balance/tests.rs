@@ -36,7 +36,7 @@ fn request_with(key: Option<u64>) -> EndpointRequest<'static> {
     EndpointRequest { now: NOW, key, previous: None, tried: &[], limit: 1_000 }
 }
 
-/// How often each endpoint is chosen in `requests` that end at once.
+/// Returns how often each endpoint is chosen for `requests` that complete immediately.
 fn counts(set: &EndpointSet, algorithm: &Algorithm, requests: u64) -> Vec<u64> {
     let mut dice = Dice::seeded(7);
     for request in 0..requests {
@@ -350,7 +350,7 @@ fn retries_stay_within_their_budget() {
     assert!(quiet.spend(NOW) && !quiet.spend(NOW), "one without savings, not two");
 }
 
-/// Of N equal instances one leaves: at most 1.25/N of all keys move, and only its own.
+/// Removing one of N equal instances remaps at most 1.25/N of all keys, and only that instance's keys.
 #[test]
 fn few_keys_move_whoever_leaves_and_of_however_many() {
     for count in [2, 3, 5, 8, 13, 21, 34, 55] {
@@ -378,7 +378,7 @@ fn few_keys_move_whoever_leaves_and_of_however_many() {
 }
 
 proptest! {
-    /// Over 10,000 requests each share is within 1 % of what its weight says, whatever the weights.
+    /// For any weights, each endpoint's share of 10,000 requests is within 1 % of its expected share.
     #[test]
     fn shares_are_exact(weights in prop::collection::vec(0u32..1_000, 1..12).prop_filter("somebody serves", |all| all.iter().sum::<u32>() > 0)) {
         let set = set(&weights);
@@ -390,7 +390,8 @@ proptest! {
         }
     }
 
-    /// Whatever the weights, limits and absences: what is chosen is open, and leases are counted exactly.
+    /// For any weights, limits and unavailable endpoints, the chosen endpoint is available and the lease count is
+    /// exact.
     #[test]
     fn a_choice_is_open(
         weights in prop::collection::vec(0u32..5, 0..8),

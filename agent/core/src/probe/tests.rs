@@ -11,7 +11,7 @@ fn probe(retries: u32, successes: u32, start_period: u64) -> Probe {
     Probe { retries, successes, start_period, ..Probe::new(ProbeTest::Tcp { port: 80 }) }
 }
 
-/// The verdict after each of these results, one a second.
+/// Returns the verdict after each of these results, at one result per second.
 fn verdicts(kind: ProbeKind, probe: &Probe, results: &str) -> String {
     let (mut track, mut now, mut said) = (Track::default(), BEGAN, String::new());
     for result in results.chars() {
@@ -44,7 +44,7 @@ fn passes_and_failures_in_a_row_count() {
         (Liveness, probe(2, 1, 60), "-+--", "?++-"),
         (Startup, probe(3, 1, 3), "--+", "??+"),
         (Startup, probe(1, 1, 0), "-", "-"),
-        // An engine that does not answer says nothing about the container.
+        // An unresponsive engine implies nothing about the container.
         (Liveness, probe(2, 1, 0), "+-   -", "+++++-"),
     ] {
         assert_eq!(verdicts(kind, &probe, results), expected, "{kind:?} {results}");
@@ -91,7 +91,7 @@ fn what_is_about_another_container_changes_nothing() {
     assert_eq!(probing.serves(&probes), None, "it was started anew");
 }
 
-/// Else a clock that is ahead would keep probes from beginning.
+/// Otherwise a clock that is ahead would delay the start of probes.
 #[test]
 fn an_engine_whose_clock_is_ahead_delays_nothing() {
     let probes = Probes { liveness: Some(Box::new(probe(1, 1, 0))), ..Probes::default() };

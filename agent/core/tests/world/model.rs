@@ -47,7 +47,7 @@ pub fn assignment(number: u64, desired: Desired, restart: RestartPolicy) -> Assi
     }
 }
 
-/// What the engine does with the next call of a kind.
+/// A failure to inject into the engine's next call of one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
     Create(RuntimeError),
@@ -62,11 +62,11 @@ pub struct Engine {
     pub images: BTreeSet<String>,
     pub faults: Vec<Fault>,
     pub health_on_start: Option<Health>,
-    /// What every name of an image means now.
+    /// The id that every image name currently resolves to.
     pub image_id: String,
     /// Ports that every image exposes.
     pub exposed: Vec<u16>,
-    /// The last port of the node that was handed out.
+    /// The most recently allocated host port.
     pub last_port: u16,
     /// Every call, in order.
     pub calls: Vec<String>,
@@ -81,7 +81,7 @@ impl Engine {
         }
     }
 
-    /// Binds the wished ports, or the next free ones.
+    /// Binds the requested ports, or the next free ones.
     fn bind(&mut self, assigned: &[PortBinding], wished: &[PortBinding]) -> Vec<PortBinding> {
         let mut ports = assigned.to_vec();
         for container_port in self.exposed.clone() {
@@ -192,12 +192,12 @@ pub struct World {
     pub generation: u64,
     pub wake_at: Option<Timestamp>,
     pub under_way: Vec<Action>,
-    /// Tests that have begun; each is answered at once by [`World::settle`], unless `hangs`.
+    /// Probes that have started. [`World::settle`] completes each immediately, unless `hangs` is set.
     pub probes: Vec<ProbeRun>,
     pub hangs: bool,
     /// Probes that fail.
     pub failing: BTreeSet<ProbeKind>,
-    /// When each test began.
+    /// When each probe started.
     pub probed: Vec<(Timestamp, ProbeKind)>,
     /// The last progress reported for each instance, to check that it never decreases.
     pub told: BTreeMap<InstanceId, (Progress, Readiness)>,
@@ -321,7 +321,7 @@ impl World {
         self.state.probed(ProbeResult { instance, container, kind, outcome }, self.now);
     }
 
-    /// Until nothing is to be done at this time.
+    /// Runs until there is nothing left to do at the current time.
     pub fn settle(&mut self) {
         for _ in 0..200 {
             self.pass();
@@ -337,7 +337,7 @@ impl World {
         panic!("no fixed point: {:?}", self.engine.calls);
     }
 
-    /// Lets time pass, and runs a pass whenever the last one asked for it.
+    /// Advances the clock, and runs a pass at each wake-up time that the previous pass requested.
     pub fn pass_time(&mut self, duration: Duration) {
         let until = self.now + duration;
         while let Some(wake_at) = self.wake_at.filter(|at| *at <= until) {
@@ -353,7 +353,7 @@ impl World {
         self.set_status(number, exited(exit_code, now));
     }
 
-    /// The running container of an instance becomes this, and the engine says so.
+    /// Sets the status of an instance's running container, and reports it to the agent.
     pub fn set_status(&mut self, number: u64, status: ContainerStatus) {
         let id = instance(number);
         let running = |each: &&mut SeenContainer| each.instance == id && each.status.is_running();
@@ -393,7 +393,7 @@ impl World {
         std::mem::take(&mut self.engine.calls)
     }
 
-    /// The agent ends, and what it knew is gone; the masters know it.
+    /// Restarts the agent without its data. The masters still have the reported state.
     pub fn lose_data(&mut self) {
         self.state = NodeState::default();
         self.probes.clear();
@@ -401,8 +401,8 @@ impl World {
         self.list();
     }
 
-    /// The agent ends and starts again with this checkpoint; steps in flight are lost, whether
-    /// the engine did them (`done`) or not.
+    /// Restarts the agent from its checkpoint. Steps in flight are lost, whether the engine performed them (`done`) or
+    /// not.
     pub fn restart_agent(&mut self, done: bool) {
         let checkpoint = self.state.checkpoint();
         for action in std::mem::take(&mut self.under_way) {

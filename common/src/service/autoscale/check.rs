@@ -141,8 +141,8 @@ impl AutoscalePolicy {
         }
     }
 
-    /// Checks cron lines and time zones. This runs only when a policy enters the cluster, as for schedules of jobs,
-    /// because the accepted syntax differs between versions.
+    /// Validates cron expressions and time zones. As with job schedules, this runs only when a policy is submitted to
+    /// the cluster, because the accepted syntax differs between versions.
     pub fn check_times(&self, at: &str, found: &mut Violations) {
         for (position, floor) in self.floors.iter().enumerate() {
             if floor.cron.trim().is_empty() {

@@ -11,7 +11,7 @@ use jiff::{Zoned, tz::TimeZone, tz::TimeZoneDatabase};
 use super::Schedule;
 use crate::Timestamp;
 
-/// A cron line must have a time after this date. Any fixed date would do.
+/// A cron expression must match some time after this date. Any fixed date would do.
 const PROBE: Timestamp = Timestamp::from_unix_ms(1_767_225_600_000);
 
 /// The due times of a schedule.
@@ -45,7 +45,7 @@ impl NoCalendar {
 
 impl Calendar {
     /// # Errors
-    /// The line or the zone is invalid, or the line never matches.
+    /// The expression or the time zone is invalid, or the expression never matches.
     pub fn of(schedule: &Schedule) -> Result<Self, NoCalendar> {
         let line = schedule.cron.trim().to_owned();
         let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build();
@@ -80,7 +80,7 @@ impl Calendar {
         timestamp(&found)
     }
 
-    /// Cuts to whole seconds, the resolution of cron lines.
+    /// Truncates to whole seconds, the resolution of cron expressions.
     fn zoned(&self, at: Timestamp) -> Option<Zoned> {
         let seconds = i64::try_from(at.unix_ms() / 1000).ok()?;
         Some(jiff::Timestamp::from_second(seconds).ok()?.to_zoned(self.zone.clone()))
@@ -125,7 +125,7 @@ mod tests {
             ("30 2 * * *", "2026-11-23T21:00:00Z", vec!["11-24T02:30Z", "11-25T02:30Z"]),
             ("*/20 9-10 * * *", "2026-11-23T09:45:00Z", vec!["11-23T10:00Z", "11-23T10:20Z", "11-23T10:40Z"]),
             ("0 0 * * mon-fri", "2026-11-27T12:00:00Z", vec!["11-30T00:00Z", "12-01T00:00Z"]),
-            // Both day fields restricted: either will do.
+            // If both day fields are restricted, either may match.
             ("0 0 13 * fri", "2026-11-10T00:00:00Z", vec!["11-13T00:00Z", "11-20T00:00Z"]),
             ("0 0 L * *", "2026-11-01T00:00:00Z", vec!["11-30T00:00Z", "12-31T00:00Z"]),
             ("0 12 * feb,nov 1#1", "2026-01-01T00:00:00Z", vec!["02-02T12:00Z", "11-02T12:00Z"]),
@@ -148,12 +148,12 @@ mod tests {
             // Fixed: at the first moment after the gap, and as usual on the next day.
             ("30 2 * * *", "2026-03-28T12:00:00Z", vec!["03-29T01:00Z", "03-30T00:30Z"]),
             ("30 1 * * *", "2026-03-28T12:00:00Z", vec!["03-29T00:30Z", "03-29T23:30Z"]),
-            // By the clock on the wall: what does not exist is not made up for.
+            // Wall-clock schedule: skipped times are not made up.
             ("*/30 * * * *", "2026-03-29T00:00:00Z", vec!["03-29T00:30Z", "03-29T01:00Z", "03-29T01:30Z"]),
             ("30 * * * *", "2026-03-29T00:00:00Z", vec!["03-29T00:30Z", "03-29T01:30Z"]),
             // Fixed: once, at its first occurrence.
             ("30 2 * * *", "2026-10-24T12:00:00Z", vec!["10-25T00:30Z", "10-26T01:30Z"]),
-            // By the clock on the wall: both times.
+            // Wall-clock schedule: both occurrences run.
             ("30 * * * *", "2026-10-24T23:45:00Z", vec!["10-25T00:30Z", "10-25T01:30Z", "10-25T02:30Z"]),
         ] {
             assert_eq!(times(line, berlin, from, then.len()), then, "{line} from {from}");
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(times("0 9 * * *", "Asia/Kolkata", "2026-07-01T00:00:00Z", 1), ["07-01T03:30Z"]);
     }
 
-    /// Going back from anywhere meets the same times as going forward.
+    /// Searching backward from any point finds the same times as searching forward.
     #[test]
     fn forward_and_backward_agree() {
         for (line, zone) in [

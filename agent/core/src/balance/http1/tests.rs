@@ -12,8 +12,8 @@ enum Sent {
 }
 use Sent::{Client, Instance};
 
-/// How many requests began, the statuses of their answers, and whether the connection is idle after each piece (`i`), busy
-/// (`b`) or opaque (`o`).
+/// Returns the number of requests started, the response statuses, and the connection's state after each piece: idle
+/// (`i`), busy (`b`) or opaque (`o`).
 fn follow(story: &[Sent], piece: usize) -> (u32, Vec<u16>, String) {
     let (mut requests, mut begun, mut statuses, mut states) =
         (Requests::default(), 0, Vec::new(), String::new());

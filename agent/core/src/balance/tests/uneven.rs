@@ -8,9 +8,9 @@ use skein_common::service::Algorithm;
 use super::{super::Lease, Dice, Ending, EndpointRequest, EndpointSet, RULE, set};
 
 const REQUESTS: usize = 40_000;
-/// What a client waits for an answer.
+/// The client's timeout.
 const TIMEOUT_US: u64 = 1_000_000;
-/// The first requests to the hanging endpoint have timed out, and those begun meanwhile.
+/// By this time, the first requests to the hanging endpoint have timed out, as have the ones started in the meantime.
 const WINDOW_US: u64 = 2 * TIMEOUT_US + 200_000;
 const WORKERS: usize = 2;
 
@@ -21,7 +21,7 @@ enum Kind {
     Fails,
 }
 
-/// Of a Poisson process with this mean.
+/// Draws an interarrival time of a Poisson process with this mean.
 #[expect(clippy::cast_possible_truncation, reason = "microseconds, far below 2^52")]
 fn pause(dice: &mut Dice, mean_us: f64) -> u64 {
     let uniform = (dice.throw() >> 11) as f64 / (1u64 << 53) as f64;
