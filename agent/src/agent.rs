@@ -56,49 +56,50 @@ use crate::{
     worker::{Worker, WorkerHandle, WorkerInputs},
 };
 
-/// `EX_IOERR`: the data cannot be used.
+/// `EX_IOERR`: the agent's data is unusable.
 const EXIT_DATA: u8 = 74;
 const EXIT_USAGE: u8 = 64;
-/// `EX_SOFTWARE`: an invariant of the agent does not hold.
+/// `EX_SOFTWARE`: an internal invariant was violated.
 const EXIT_INTERNAL: u8 = 70;
 
-/// The settings of an agent. The caller must have checked them (`config`).
+/// The settings of an agent. The caller must have validated them (see `config`).
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
     /// Unique in the cluster.
     pub name: String,
     /// `host:port` of the API of at least one master. May be empty for a node that joins or has joined with a token.
     pub masters: Vec<String>,
-    /// The cluster that a new node joins with a token; `None` = it was joined before, or has no cluster key.
+    /// The cluster that a new node joins with a token; `None` = the node has already joined, or the cluster has no
+    /// cluster key.
     pub join: Option<JoinTarget>,
-    /// `None` = nothing is saved, and the machine is not measured: for running thousands of agents.
+    /// `None` = nothing is persisted and the host is not sampled, which allows running thousands of agents.
     pub data_dir: Option<PathBuf>,
     /// A directory on an in-memory file system for secrets and private keys. Several agents may share it.
     pub secrets_dir: PathBuf,
-    /// The address at which the node's ports are reached, without a port.
+    /// The advertised address of the node, without a port.
     pub address: String,
     pub labels: BTreeMap<String, String>,
     pub capacity: Resources,
     pub reserved: Resources,
     pub platform: Platform,
-    /// GPUs, licences, …
+    /// Generic resources, such as GPUs and licenses.
     pub generic: Vec<GenericResource>,
-    /// `None` = this node listens on no published port.
+    /// `None` = this node does not listen on published ports.
     pub proxy: Option<ProxyConfig>,
     /// `None` = containers reach services by their published ports only.
     pub names: Option<NamesConfig>,
     /// Where `/metrics` is served.
     pub metrics: Option<SocketAddr>,
-    /// How full the disk of the engine's images may be, in percent, before unused ones that the agent pulled are removed;
-    /// `None` = they stay.
+    /// The usage of the image disk, in percent, above which unused images that the agent pulled are removed; `None` =
+    /// they are never removed.
     pub image_disk_limit: Option<u8>,
-    /// Where requests of services with an access log are logged; `None` = nowhere.
+    /// The access log for services that enable it; `None` = disabled.
     pub access_log: Option<AccessLogTarget>,
     /// The `skein-volumes` binary, which reads and writes volume backups.
     pub volumes_program: PathBuf,
 }
 
-/// Why an agent does not start.
+/// Why an agent failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartAgentError {
     #[error(transparent)]
@@ -169,7 +170,7 @@ impl Agent {
         Self::start_with(config, runtime, SocketStore::default()).await
     }
 
-    /// Like [`Self::start`], with ports that stay open while the agent restarts.
+    /// Like [`Self::start`], but with listening sockets that stay open across agent restarts.
     ///
     /// # Errors
     /// [`StartAgentError`] if the data directory is unusable.
@@ -199,13 +200,13 @@ impl Agent {
     }
 }
 
-/// What an earlier run saved on disk.
+/// The state that a previous run persisted.
 #[derive(Default)]
 struct Kept {
     checkpoint: Option<Checkpoint>,
-    /// The endpoints that its balancer used.
+    /// The endpoints that the balancer last used.
     memory: Option<(SavedEndpoints, Option<EndpointsUpdate>)>,
-    /// The images that it pulled.
+    /// The images that the agent pulled.
     pulled: Pulls,
     credentials: Credentials,
 }
@@ -237,7 +238,7 @@ fn open(
     Ok((identity, Kept { checkpoint, memory: Some((memory, last)), pulled, credentials }))
 }
 
-/// Certificates of routes contain private keys, which a secured cluster keeps off the disks.
+/// Route certificates contain private keys, which a secured cluster never writes to disk.
 fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsFolder) -> SavedEndpoints {
     let folder = folder.open().inspect_err(|error| {
         let error = error as &dyn Error;
@@ -249,7 +250,7 @@ fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsFolder) -> SavedEndpoin
     saved.with_certificates_in(folder.ok())
 }
 
-/// Returns whether the container engine answers, and follows changes.
+/// Spawns the engine health monitor. The returned receiver holds whether the engine is responsive.
 fn follow_engine(
     runtime: Arc<dyn ContainerRuntime>,
     tracker: &TaskTracker,
@@ -262,7 +263,7 @@ fn follow_engine(
     engine
 }
 
-/// Closes the ports of the last run if this one has no balancer or no name server.
+/// Closes the sockets inherited from the previous run if this run has no balancer or no name server to serve them.
 fn close_unserved(sockets: &SocketStore, has_balancer: bool, has_names: bool) {
     for (part, is_served) in [(ListeningPart::Balancer, has_balancer), (ListeningPart::NameServer, has_names)]
     {
@@ -351,7 +352,7 @@ fn wire(
     AgentHandle { node, stop, tracker, worker: handle, connection: connected, refusal }
 }
 
-/// Returns what serves the requests of masters for logs, commands and tasks with volumes.
+/// Creates the servers for the masters' log, exec and volume task requests.
 fn on_request(
     config: &AgentConfig,
     runtime: &Arc<dyn ContainerRuntime>,
@@ -368,8 +369,8 @@ fn on_request(
     (logs, exec, volumes)
 }
 
-/// Runs a task that must not end by itself. If it does, it has panicked, and the whole agent ends and is started again.
-/// Otherwise half an agent would look alive.
+/// Runs a task that the agent cannot work without. If the task exits or panics, the whole agent stops so that it can be
+/// restarted. Otherwise a partly failed agent would appear healthy.
 async fn vital(task: BoxFuture<'static, ()>, ends_all: DropGuard) {
     task.await;
     drop(ends_all);
@@ -382,7 +383,7 @@ fn fetch_certificates(files: Files, keeper: Option<SavedEndpoints>) -> FetchCert
     })
 }
 
-/// Returns a certificate that this node saved or, the first time, from the leader.
+/// Returns a certificate from the node's cache, or fetches it from the leader on first use.
 async fn certificate(files: &Files, keeper: Option<&SavedEndpoints>, id: ConfigId) -> Result<Bytes, String> {
     let Some(keeper) = keeper else { return files.certificate(id).await };
     if let Some(content) = keeper.certificate(id).await {
@@ -421,25 +422,25 @@ impl AgentHandle {
         self.node
     }
 
-    /// Returns what the node holds, and follows changes.
+    /// Returns a receiver for the instances on this node.
     #[must_use]
     pub fn holdings(&self) -> watch::Receiver<HeldInstances> {
         self.worker.holdings()
     }
 
-    /// Returns which leader the agent is connected to, and follows changes.
+    /// Returns a receiver for the current leader connection.
     #[must_use]
     pub fn connection(&self) -> watch::Receiver<Connection> {
         self.connection.clone()
     }
 
-    /// Highest term obeyed.
+    /// The highest leader term that the agent has accepted.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.worker.term()
     }
 
-    /// Returns when the agent has stopped on its own.
+    /// Waits until the agent stops on its own.
     pub async fn failed(&self) -> AgentFailure {
         self.stop.cancelled().await;
         self.refusal.get().map_or(AgentFailure::TaskDied, |reason| AgentFailure::TokenRefused(reason.clone()))

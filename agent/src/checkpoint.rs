@@ -25,7 +25,7 @@ pub enum InvalidCheckpoint {
     Content(#[from] rmp_serde::decode::Error),
 }
 
-/// The result of loading the checkpoint at the start.
+/// The result of loading the checkpoint at startup.
 #[derive(Debug)]
 pub enum Loaded {
     /// There is no checkpoint: the node is new, or has lost its data directory.
@@ -38,7 +38,7 @@ pub enum Loaded {
 }
 
 /// # Errors
-/// A value cannot be written as MessagePack. This does not happen with these values.
+/// MessagePack serialization fails, which cannot happen for these types.
 pub fn encode(checkpoint: &Checkpoint) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     Ok(FORMAT.encode(&checkpoint.to_bytes()?))
 }
@@ -50,7 +50,7 @@ pub fn decode(bytes: &[u8]) -> Result<Checkpoint, InvalidCheckpoint> {
 }
 
 /// # Errors
-/// An error of the file system. An invalid file is not an error.
+/// A file system operation fails. An invalid file is not an error.
 pub fn load(folder: &Path) -> io::Result<Loaded> {
     let path = folder.join(FILE);
     let bytes = match fs::read(&path) {
@@ -69,7 +69,7 @@ pub fn load(folder: &Path) -> io::Result<Loaded> {
 }
 
 /// # Errors
-/// An error of the file system. The previous file is still there then.
+/// A file system operation fails. The previous file is left intact.
 pub fn save(folder: &Path, checkpoint: &Checkpoint) -> io::Result<()> {
     let bytes = encode(checkpoint).map_err(io::Error::other)?;
     durable_file::replace(folder, FILE, &bytes)

@@ -27,10 +27,10 @@ impl Clock {
         self.began + self.began_at.elapsed()
     }
 
-    /// Returns when this clock will show `at`.
+    /// Returns the instant at which this clock reaches `at`.
     #[must_use]
     pub fn instant(&self, at: Timestamp) -> Instant {
-        // The clock shows whole milliseconds, and a timer must not fire too early.
+        // The clock has millisecond resolution, and a timer must not fire early.
         self.began_at + at.since(self.began) + Duration::from_millis(1)
     }
 }

@@ -30,9 +30,9 @@ use crate::{
 };
 
 const FOLDER: &str = "configs";
-/// In the folder in memory, beside the certificates of routes.
+/// A subdirectory of the in-memory directory, next to the route certificates.
 const SECRETS: &str = "secrets";
-/// A leader that has the file answers at once.
+/// A leader that has the file responds immediately.
 const FETCH_LIMIT: Duration = Duration::from_secs(5);
 
 /// Cheap to clone.
@@ -43,9 +43,9 @@ pub(crate) struct Files {
 
 #[derive(Debug)]
 struct Shared {
-    /// `None` = this agent saves nothing on disk.
+    /// `None` = this agent does not write to disk.
     folder: Option<PathBuf>,
-    /// `None` = this agent has no folder for secrets.
+    /// `None` = this agent has no secrets directory.
     secrets: Option<SecretsFolder>,
     node: NodeId,
     leader: watch::Receiver<Connection>,
@@ -53,7 +53,7 @@ struct Shared {
     turn: Mutex<()>,
 }
 
-/// Why a container does not get its files.
+/// Why a container's files cannot be provided.
 #[derive(Debug, thiserror::Error)]
 enum FileError {
     #[error("{name} must be fetched from a master, and none is connected")]
@@ -77,13 +77,13 @@ impl Files {
         node: NodeId,
         leader: watch::Receiver<Connection>,
     ) -> Self {
-        // The engine wants absolute paths.
+        // The engine requires absolute paths.
         let absolute = |folder: &Path| std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
         let folder = data_dir.map(|folder| absolute(folder).join(FOLDER));
         Self { shared: Arc::new(Shared { folder, secrets, node, leader, turn: Mutex::new(()) }) }
     }
 
-    /// Returns the files of one instance as they must be mounted, and fetches those that are missing.
+    /// Returns the file mounts of an instance, fetching any files that are missing.
     pub(crate) async fn of(
         &self,
         instance: InstanceId,
@@ -91,7 +91,7 @@ impl Files {
     ) -> Result<Vec<FileMount>, RuntimeError> {
         let mut files = Vec::new();
         for mount in mounts {
-            // A file that is unavailable now may be available later; the instance is not to blame.
+            // The file may become available later, so this does not count as a failure of the instance.
             let source = self.file(instance, mount).await.map_err(runtime_error)?;
             files.push(FileMount { source, target: mount.path() });
         }
@@ -121,7 +121,7 @@ impl Files {
         Ok(path)
     }
 
-    /// Returns the folder for files like this one.
+    /// Returns the base directory for this mount: the secrets directory or the configs directory.
     async fn folder(&self, mount: &ConfigMount) -> Result<PathBuf, FileError> {
         let name = mount.config.clone();
         let nowhere =
@@ -139,23 +139,24 @@ impl Files {
         }
     }
 
-    /// Returns the content of a config that a route names. It is not saved here.
+    /// Fetches the content of a config that a route refers to, without caching it.
     pub(crate) async fn certificate(&self, id: ConfigId) -> Result<bytes::Bytes, String> {
         self.fetch(None, id, &format!("config {id}")).await.map_err(|error| error.to_string())
     }
 
-    /// Returns the cluster's login for the registry of an image that an instance has. It is not saved.
+    /// Fetches the cluster's credentials for the registry of an instance's image, without caching them.
     pub(crate) async fn registry_login(&self, image: &str) -> Option<RegistryLogin> {
         let request = v1::FetchConfigRequest {
             registry_login_for: image.to_owned(),
             ..v1::FetchConfigRequest::default()
         };
-        // A master that has none refuses the call, and so does an earlier version. Then the node's own login is used.
+        // The call fails if the master has no credentials or runs an older version. The node's own credentials are then
+        // used.
         let content = self.ask(request, image).await.ok()?;
         RegistryLogin::parse(std::str::from_utf8(&content).ok()?)
     }
 
-    /// Fetches a config for an instance, with or without its placeholders filled in, or for a route.
+    /// Fetches a config for a route or for an instance, optionally with its placeholders expanded.
     async fn fetch(
         &self,
         instance: Option<(InstanceId, bool)>,
@@ -186,7 +187,7 @@ impl Files {
         Ok(answer.map_err(failed)?.into_inner().content)
     }
 
-    /// Removes all directories except these. Not awaited, because a file that stays a little longer does no harm.
+    /// Removes all directories except `homes`. Runs in the background, because a late removal is harmless.
     pub(crate) fn keep_only(&self, homes: BTreeSet<String>) {
         if self.shared.folder.is_none() && self.shared.secrets.is_none() {
             return;
@@ -208,7 +209,7 @@ impl Shared {
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let name = variant(id, mount);
         fs::create_dir_all(folder)?;
-        // Written under another name first, with its owner and mode, so that the final name always belongs to a
+        // The file gets its content, owner and mode under a temporary name, so that the final name always refers to a
         // complete file.
         let beside = format!("{name}.made");
         durable_file::replace(folder, &beside, content)?;
@@ -225,7 +226,7 @@ impl Shared {
     fn remove_others(&self, homes: &BTreeSet<String>) -> io::Result<()> {
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let secrets = self.secrets.as_ref().map(|secrets| secrets.path().join(SECRETS));
-        // A failure with one folder leaves no secrets in the other.
+        // Both directories are always cleaned, so that a failure in one does not leave secrets in the other.
         let removed = [secrets.as_ref(), self.folder.as_ref()].map(|folder| match folder {
             Some(folder) => remove_others(folder, homes),
             None => Ok(()),
@@ -254,13 +255,13 @@ pub(crate) fn home(instance: InstanceId, id: ConfigId, mount: &ConfigMount) -> S
     if mount.template || mount.secret { instance.to_string() } else { id.to_string() }
 }
 
-/// Returns the file's name, which differs by owner and mode, because one id can be mounted with several of them.
+/// Returns the file name. It includes the owner and mode, because the same id can be mounted with different ones.
 fn variant(id: ConfigId, mount: &ConfigMount) -> String {
     format!("{id}-{}-{}-{:04o}", mount.uid, mount.gid, mount.permissions())
 }
 
 fn runtime_error(error: FileError) -> RuntimeError {
-    // Another node may have a folder for secrets.
+    // Reject the instance, because another node may have a usable secrets directory.
     if let FileError::Memory { .. } = error {
         return RuntimeError::Rejected(error.to_string());
     }

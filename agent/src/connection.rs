@@ -8,9 +8,9 @@ use std::time::Duration;
 use skein_security::Trust;
 use tonic::transport::{Channel, Endpoint};
 
-/// A machine that is down does not answer at all.
+/// The connect timeout. A machine that is down never responds.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
-/// With TLS. After a failover thousands of agents connect at once.
+/// The connect timeout with TLS. After a failover, thousands of agents connect concurrently.
 const CONNECT_SECURELY_LIMIT: Duration = Duration::from_secs(3);
 /// Interval of HTTP/2 pings, for calls without heartbeats of their own, such as those that push logs.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -23,11 +23,11 @@ pub struct Connection {
     pub term: u64,
     /// Number of sessions since the agent started.
     pub sessions: u64,
-    /// How the session was opened.
+    /// The credentials that the session was opened with.
     pub(crate) trust: Trust,
 }
 
-/// A master, and how this node and the master prove to each other who they are.
+/// A master's address and the credentials for mutual authentication with it.
 #[derive(Debug, Clone)]
 pub(crate) struct Master {
     /// `host:port` of its API.

@@ -39,17 +39,18 @@ use self::{
 };
 use crate::connection::{Master, connect};
 
-/// Masters that record a new key answer within this time.
+/// The timeout for calls that register a new key.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
-/// Between two attempts to renew a key that still works.
+/// The delay between attempts to renew a key that is still valid.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
-/// The longest sleep until a renewal. The machine's clock may be set meanwhile, or the machine suspended.
+/// The maximum sleep before checking again whether a renewal is due, because the clock may be changed or the machine
+/// suspended in the meantime.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
-/// `ErrorInfo.reason` for a key that may only be renewed.
+/// The `ErrorInfo.reason` for an expired key, which is accepted only for renewal.
 const KEY_EXPIRED: &str = "KEY_EXPIRED";
 const INVALID_TOKEN: &str = "INVALID_TOKEN";
 
-/// Why this node cannot prove who it is.
+/// Why this node cannot authenticate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CredentialsError {
     #[error("the master cannot be reached")]
@@ -83,21 +84,21 @@ impl CredentialsError {
 /// The keys of this node and its membership in a cluster with a cluster key.
 #[derive(Debug, Default)]
 pub(crate) struct Credentials {
-    /// `None` = nothing is saved.
+    /// `None` = nothing is persisted.
     folder: Option<PathBuf>,
-    /// `None` = this node joins no other cluster.
+    /// `None` = there is no usable join token.
     target: Option<JoinTarget>,
     saved: Saved,
-    /// The new key is in use, although the former one is still there.
+    /// The new key is in use, but the old one has not been removed yet.
     uses_next: bool,
-    /// Why the last session was refused.
+    /// Why the last session was rejected.
     refusal: Option<Refusal>,
-    /// The last refusal was already answered by using the other key.
+    /// The other key has already been tried after the last rejection.
     tried_other: bool,
 }
 
 impl Credentials {
-    /// Reads what an earlier run saved. `target` is the value of `--join`.
+    /// Loads the credentials that a previous run saved. `target` is the value of `--join`.
     ///
     /// # Errors
     /// A file is corrupt.
@@ -125,8 +126,8 @@ impl Credentials {
         Ok(Self { folder: folder.map(Path::to_owned), target, saved, uses_next, ..Self::default() })
     }
 
-    /// The masters offer a token over a session in plain text, because their cluster is being secured. Returns whether
-    /// the node takes it.
+    /// Handles a join token that the masters offer over a plaintext session while the cluster migrates to TLS. Returns
+    /// whether the node accepts it.
     pub(crate) fn offered(&mut self, token: &str, masters: &[String]) -> bool {
         let token = token.parse().ok().filter(|_| !self.is_secure() && !masters.is_empty());
         self.target =
@@ -143,7 +144,7 @@ impl Credentials {
     /// ones given with its token.
     pub(crate) fn masters(&self, named: &[String]) -> Vec<String> {
         let mut masters = named.to_vec();
-        // Also for a member: the masters may have moved since it joined.
+        // This also applies to a member, because the masters may have moved since it joined.
         masters.extend(self.target.iter().flat_map(|target| target.masters.iter().cloned()));
         if named.is_empty() {
             let joined = self.saved.membership.iter().flat_map(|membership| &membership.joined);
@@ -153,7 +154,7 @@ impl Credentials {
         masters
     }
 
-    /// Returns the addresses that the masters named last.
+    /// Returns the addresses that the masters last advertised.
     pub(crate) fn learned_masters(&self) -> Vec<String> {
         self.saved.membership.as_ref().map(|membership| membership.learned.clone()).unwrap_or_default()
     }
@@ -203,8 +204,8 @@ impl Credentials {
         }
     }
 
-    /// A leader accepted the key that is in use, so the other one is not needed any more.
-    /// `pin`: the cluster has replaced its key, and is known by this one now.
+    /// Records that a leader accepted the key in use, so the other key is no longer needed. `pin` is the cluster's new
+    /// pin if its key was rotated.
     pub(crate) fn welcomed(&mut self, masters: &[String], pin: Option<Digest>) {
         (self.refusal, self.tried_other) = (None, false);
         let kept = self.promote().and_then(|()| self.learn(masters, pin));
@@ -217,7 +218,8 @@ impl Credentials {
         }
     }
 
-    /// Returns when the masters know a new key, which the next session must use. Dropping the future loses nothing.
+    /// Waits until a renewal is due and the masters have registered a new key, which the next session must use. Cancel
+    /// safe.
     pub(crate) async fn renew_when_due(&mut self, master: &Master) {
         if self.saved.membership.is_none() {
             return std::future::pending().await;
@@ -262,14 +264,15 @@ impl Credentials {
         trust(pin, key)
     }
 
-    /// Makes the node a member with its token.
+    /// Joins the cluster with the token.
     async fn join(&mut self, address: &str, node: NodeId, name: &str) -> Result<(), CredentialsError> {
         let Some((target, pin)) =
             self.target.as_ref().and_then(|target| Some((target.clone(), target.token.pin?)))
         else {
             return Err(CredentialsError::Key("there is no join token".to_owned()));
         };
-        // Saved first: if the answer gets lost, the next attempt is recognized by the key and costs no use of the token.
+        // The key is saved first. If the response is lost, the masters recognize the retry by its key, and it does not
+        // consume another use of the token.
         let key = match self.key() {
             Some(key) => key.clone(),
             None => {
@@ -287,7 +290,7 @@ impl Credentials {
         };
         let answer = match answer(client(&master).await?.join_node(request)).await {
             Err(CredentialsError::Refused(status)) if refuses_token(&status) => {
-                // A member was started with the token that it once joined with.
+                // The node is already a member, and was started with the token that it originally joined with.
                 if self.saved.membership.is_some() {
                     self.target = None;
                     return Err(CredentialsError::Refused(status));
@@ -308,9 +311,9 @@ impl Credentials {
         Ok(())
     }
 
-    /// Registers a new key over a connection with the present one.
+    /// Registers a new key over a connection that is authenticated with the current key.
     async fn renew(&mut self, master: &Master) -> Result<(), CredentialsError> {
-        // Masters know the key in use, so its predecessor can go.
+        // The masters know the key in use, so its predecessor can be removed.
         self.promote().map_err(CredentialsError::Save)?;
         let next = match &self.saved.next {
             Some(next) => next.clone(),
@@ -331,7 +334,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Makes the new key the only one, if it is in use.
+    /// Replaces the old key with the new one, if the new one is in use.
     fn promote(&mut self) -> io::Result<()> {
         if self.uses_next {
             saved::replace_key(self.folder.as_deref())?;
@@ -340,7 +343,8 @@ impl Credentials {
         Ok(())
     }
 
-    /// This blocks, as all writes here do. Keys and addresses change a few times in a year.
+    /// Saves the masters' addresses and the cluster's pin. Like all writes in this module it blocks, which is
+    /// acceptable because keys and addresses change only a few times per year.
     fn learn(&mut self, masters: &[String], pin: Option<Digest>) -> io::Result<()> {
         let Some(membership) = &mut self.saved.membership else { return Ok(()) };
         let mut newest = membership.clone();
@@ -359,7 +363,7 @@ impl Credentials {
     }
 }
 
-/// Whether an earlier run saved where the masters are.
+/// Whether a previous run saved the masters' addresses.
 pub(crate) fn knows_masters(folder: &Path) -> bool {
     Saved::load(folder, false).is_ok_and(|saved| saved.membership.is_some())
 }
@@ -377,7 +381,7 @@ async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> R
     answer.map(Response::into_inner).map_err(CredentialsError::Refused)
 }
 
-/// Whether another attempt with the same token would fail, too.
+/// Whether a retry with the same token would also fail.
 fn refuses_token(status: &Status) -> bool {
     let is_invalid = || {
         let violations = status.get_details_precondition_failure().map(|failure| failure.violations);

@@ -14,20 +14,20 @@ use tokio::{
 
 use crate::runtime::ContainerRuntime;
 
-/// After this long without an answer, the node counts as unable to start and stop containers.
+/// If the engine is unresponsive for this long, the node is considered unable to start and stop containers.
 const SILENT_AFTER: Duration = Duration::from_secs(20);
-/// An engine with hundreds of containers on a busy machine answers within this.
+/// The timeout of a check: enough for an engine with hundreds of containers on a busy machine.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Keeps `answers` up to date, forever.
+/// Polls the engine forever, and publishes in `answers` whether it is responsive.
 pub(crate) async fn follow(runtime: Arc<dyn ContainerRuntime>, answers: watch::Sender<bool>) {
     let mut last = Instant::now();
     loop {
         let left = Some(SILENT_AFTER.saturating_sub(last.elapsed())).filter(|left| !left.is_zero());
         let limit = left.map_or(ANSWER_WITHIN, |left| left.min(ANSWER_WITHIN));
-        // The list of containers is requested, because an engine that hangs often still reports its version.
+        // The check lists containers, because a hung engine often still responds to version requests.
         let is_answered = matches!(timeout(limit, runtime.owners()).await, Ok(Ok(_)));
         if is_answered {
             last = Instant::now();

@@ -33,16 +33,16 @@ use crate::{
     worker::WorkerHandle,
 };
 
-/// Each holds two connections.
+/// The maximum number of concurrent commands. Each holds two connections.
 const COMMANDS: usize = 32;
-/// Messages in transit; each holds at most one piece of output.
+/// The maximum number of messages in flight. Each holds at most one chunk of output.
 const QUEUE: usize = 4;
 /// A master must send its request within this time.
 const SAID_WITHIN: Duration = Duration::from_secs(10);
-/// Ends the input of a program that reads a terminal.
+/// Signals EOF to a process that reads from a terminal.
 const END_OF_TEXT: &[u8] = &[4];
 
-/// Serves commands.
+/// Serves exec requests.
 pub(crate) struct ExecServer {
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
@@ -52,7 +52,7 @@ pub(crate) struct ExecServer {
 type Messages = mpsc::Sender<v1::ServeExecRequest>;
 type Orders = Streaming<v1::ServeExecResponse>;
 
-/// The stream ended before the command, so the result cannot be delivered.
+/// The stream closed before the command exited, so the result cannot be delivered.
 struct GivenUp;
 
 impl ExecServer {
@@ -98,7 +98,7 @@ async fn serve(
         Err(GivenUp) => return,
     };
     if messages.send(last).await.is_ok() {
-        // The last message has been delivered when the master has ended the stream.
+        // Wait for the master to close the stream, which confirms delivery of the last message.
         drop(messages);
         while let Ok(Some(_)) = orders.message().await {}
     }
@@ -163,7 +163,7 @@ async fn run(
     }
 }
 
-/// Connects the caller to something else than a command. Returns the exit code when the container's side has ended.
+/// Connects the caller to a port, a path or the main process. Returns the exit code once the container's side closes.
 async fn connect(
     runtime: &dyn ContainerRuntime,
     container: &str,
@@ -187,7 +187,7 @@ async fn connect(
     let started = v1::ExecStarted { path, main_process: process, ..Default::default() };
     messages.send(said(Said::Started(started))).await.map_err(|_| GivenUp)?;
     let terminal = main_process.map_or(Terminal::None, |_| Terminal::OfContainer(container));
-    // The end of the caller's input is no end-of-file character for the main process, which outlives the caller.
+    // Do not send the EOF character when the caller's input closes, because the main process outlives the caller.
     let ended = tokio::select! {
         ended = write(output, messages) => ended?,
         GivenUp = read(runtime, terminal, (Some(input), false), orders, messages) => return Err(GivenUp),
@@ -224,7 +224,7 @@ enum Terminal<'a> {
     OfContainer(&'a str),
 }
 
-/// A terminal of another size is no reason to end.
+/// A failed resize is only logged, because the command can continue with the wrong terminal size.
 async fn resize(runtime: &dyn ContainerRuntime, terminal: Terminal<'_>, size: TerminalSize) {
     let resized = match terminal {
         Terminal::None => Ok(()),
@@ -236,7 +236,7 @@ async fn resize(runtime: &dyn ContainerRuntime, terminal: Terminal<'_>, size: Te
     }
 }
 
-/// Sends the command's output to the master, until its end.
+/// Forwards the command's output to the master until EOF.
 async fn write(
     mut output: BoxStream<'static, Result<ExecOutput, RuntimeError>>,
     messages: &Messages,
@@ -252,7 +252,7 @@ async fn write(
     Ok(Ok(()))
 }
 
-/// Passes the caller's input on, until the caller disconnects.
+/// Forwards the caller's input until the caller disconnects.
 async fn read(
     runtime: &dyn ContainerRuntime,
     terminal: Terminal<'_>,
@@ -263,7 +263,7 @@ async fn read(
     while let Ok(Some(order)) = orders.message().await {
         match order.request.and_then(|request| request.message) {
             Some(Input::Stdin(bytes)) => {
-                // If the command reads no more input, its output and its end still count.
+                // Even if the command stops reading its input, its output and exit code are still delivered.
                 if let Some(open) = &mut input
                     && open.write_all(&bytes).await.is_err()
                 {

@@ -30,13 +30,13 @@ const HEAVY_AT_ONCE: usize = 8;
 const PULLS_AT_ONCE: usize = 3;
 const REMOVALS_AT_ONCE: usize = 4;
 const LOOKS_AT_ONCE: usize = 8;
-/// A stop waits for its process, so all stops run concurrently; otherwise the last would wait for the first. Each holds
-/// a connection, and a process commonly may have 1,024.
+/// A stop waits for its process to exit, so stops run concurrently rather than in a queue. Each holds a connection, and
+/// the usual file descriptor limit is 1,024.
 const STOPS_AT_ONCE: usize = 256;
-/// A runtime bounds its calls itself; this limit catches one that does not.
+/// A runtime applies its own timeouts; this one is a safety net in case it does not.
 const STEP_LIMIT: Duration = Duration::from_secs(120);
 const LOOK_LIMIT: Duration = Duration::from_secs(60);
-/// A pull that makes progress may take long.
+/// A pull may take a long time, as long as it makes progress.
 const PULL_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 /// Cheap to clone. There is one per cluster membership, because it contains the owner.
@@ -58,7 +58,7 @@ struct Shared {
     looks: Semaphore,
 }
 
-/// A finished step, and what was seen right after it.
+/// A finished step, and the container's state immediately after it.
 pub(crate) struct Done {
     pub(crate) glance: Option<ContainerCheck>,
     pub(crate) finished: Finished,
@@ -127,7 +127,7 @@ impl Executor {
         done.map(|()| Success::Done)
     }
 
-    /// One container.
+    /// Inspects one container.
     pub(crate) async fn inspect(
         &self,
         instance: InstanceId,
@@ -139,7 +139,7 @@ impl Executor {
         Ok(ContainerCheck { at, instance, container: container.to_owned(), found: view.map(seen) })
     }
 
-    /// All containers.
+    /// Lists all containers.
     pub(crate) async fn list(&self) -> Result<ContainerList, RuntimeError> {
         let at = self.draw();
         let views = limited(LOOK_LIMIT, self.runtime.list(self.owner, None)).await?;

@@ -33,9 +33,9 @@ pub enum OpenIdentityError {
 #[derive(Debug)]
 pub struct Identity {
     pub node: NodeId,
-    /// Grows with every start.
+    /// Incremented at every start.
     pub incarnation: u64,
-    /// Learnt from the first Welcome.
+    /// Learned from the first Welcome.
     pub cluster: Option<ClusterId>,
     home: Option<Home>,
 }
@@ -43,12 +43,12 @@ pub struct Identity {
 #[derive(Debug)]
 struct Home {
     folder: PathBuf,
-    /// Held until the process ends.
+    /// Held until the process exits.
     _lock: File,
 }
 
 impl Identity {
-    /// Returns the identity of an agent that saves nothing.
+    /// Returns the identity of an agent without a data directory.
     #[must_use]
     pub fn in_memory(node: NodeId) -> Self {
         Self { node, incarnation: 1, cluster: None, home: None }
@@ -93,7 +93,7 @@ impl Identity {
     /// Makes this node a member of `cluster`.
     ///
     /// # Errors
-    /// An error of the file system; then nothing has changed.
+    /// A file system operation fails. The identity is then unchanged.
     pub fn join(&mut self, cluster: ClusterId) -> io::Result<()> {
         let before = self.cluster.replace(cluster);
         self.save().inspect_err(|_| self.cluster = before)
@@ -122,7 +122,7 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Reads lines of `key value`. The error names the first invalid line.
+/// Parses `key value` lines. The error contains the first invalid line.
 fn parse(text: &str) -> Result<Identity, (usize, String)> {
     let (mut node, mut incarnation, mut cluster) = (None, None, None);
     for (number, line) in (1..).zip(text.lines()) {

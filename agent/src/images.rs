@@ -33,7 +33,8 @@ use crate::{
 const FILE: &str = "images";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINIMG", version: 1 };
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// Removal continues until the disk is this far below its limit, so that the next pull does not start it again.
+/// Cleanup continues until disk usage is this many percentage points below the limit, so that the next pull does not
+/// trigger it again.
 const ROOM_PERCENT: u8 = 5;
 
 /// The images that this agent pulled. Cheap to clone.
@@ -79,7 +80,7 @@ pub(crate) struct ImageCleaner {
     pulls: Pulls,
     /// Where pulled images are recorded.
     folder: PathBuf,
-    /// How full the file system with the images may be, in percent.
+    /// The maximum usage of the image file system, in percent.
     limit: u8,
     /// The running containers with their assignments. Every other assigned image has a container, or was pulled just
     /// now.
@@ -102,7 +103,7 @@ impl ImageCleaner {
     /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         while stop.run_until_cancelled(time::sleep(LOOK_EVERY)).await.is_some() {
-            // The worker reports an engine that does not answer.
+            // Errors are ignored, because the worker reports an unresponsive engine.
             let _ = stop.run_until_cancelled(self.clean()).await;
             self.write().await;
         }
@@ -125,7 +126,7 @@ impl ImageCleaner {
             until = self.limit.saturating_sub(ROOM_PERCENT);
             match self.runtime.delete_image(&image).await {
                 Ok(()) => tracing::info!(image, disk_used_percent = used, "removed an unused image"),
-                // A container has been using it since the list was made.
+                // A container started using the image after it was listed.
                 Err(error) => tracing::debug!(image, error = &error as &dyn std::error::Error, "image kept"),
             }
         }
@@ -152,7 +153,7 @@ impl ImageCleaner {
     }
 }
 
-/// How full the file system of a folder is, as `df` tells it; `None` when the folder is not on this machine.
+/// Returns the usage of a directory's file system as `df` reports it; `None` if the directory is not on this machine.
 async fn used_percent(folder: &Path) -> Option<u8> {
     let folder = folder.to_owned();
     let status = task::spawn_blocking(move || statvfs(&folder)).await.ok()?.ok()?;
@@ -188,7 +189,7 @@ mod tests {
         let mut first = first;
         first.write().await;
 
-        // Another run of the agent. The disk never reaches the first limit, and always exceeds the second.
+        // Simulate agent restarts. Disk usage never reaches the first limit, and always exceeds the second.
         for (limit, is_there) in [(101, true), (0, false)] {
             let cleaner = cleaner(&runtime, folder.path(), limit);
             cleaner.clean().await.unwrap();

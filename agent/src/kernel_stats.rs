@@ -24,7 +24,7 @@ pub fn fields<const COUNT: usize>(text: &str, names: [&str; COUNT]) -> [Option<u
     found
 }
 
-/// How long processes have waited in total for one scarce resource.
+/// The total time that processes have stalled on one resource (pressure stall information).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stall {
     /// At least one process waited ("some").
@@ -33,7 +33,7 @@ pub struct Stall {
     pub stalled: Duration,
 }
 
-/// For each resource; `None` = the kernel does not measure it.
+/// Stall times per resource; `None` = the kernel does not measure it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stalls {
     pub cpu: Option<Stall>,
@@ -42,13 +42,13 @@ pub struct Stalls {
 }
 
 impl Stalls {
-    /// Reads the text about each resource.
+    /// Parses the pressure file that `text` returns for each resource.
     pub fn read(text: impl Fn(&str) -> Option<String>) -> Self {
         let stall = |resource| text(resource).as_deref().and_then(stall);
         Self { cpu: stall("cpu"), memory: stall("memory"), io: stall("io") }
     }
 
-    /// Returns the shares of the time that `passed` since `earlier`.
+    /// Returns the stall times since `earlier` as fractions of `passed`.
     pub fn pressure(&self, earlier: &Self, passed: Duration) -> Pressure {
         let part = |earlier: Option<Stall>, later: Option<Stall>| {
             let waited = later?.waiting.saturating_sub(earlier?.waiting);
@@ -62,7 +62,7 @@ impl Stalls {
     }
 }
 
-/// Older kernels write no "full" line for the CPU.
+/// Older kernels omit the "full" line for the CPU.
 fn stall(text: &str) -> Option<Stall> {
     let total = |kind: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(kind))?;
@@ -71,7 +71,7 @@ fn stall(text: &str) -> Option<Stall> {
     Some(Stall { waiting: total("some ")?, stalled: total("full ").unwrap_or_default() })
 }
 
-/// Thousandths; zero of nothing.
+/// Returns `part / whole` in thousandths, or zero if `whole` is zero.
 pub fn permille(part: u128, whole: u128) -> u16 {
     let value = (part.saturating_mul(1_000)).checked_div(whole).unwrap_or(0);
     u16::try_from(value.min(1_000)).unwrap_or(1_000)

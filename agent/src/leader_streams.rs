@@ -45,7 +45,7 @@ impl LeaderStreams {
     ) where
         F: Future<Output = ()> + Send,
     {
-        // The permit is held to the end.
+        // The permit is held until the stream closes.
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let (master, stop) = (master.clone(), self.stop.clone());
         self.tracker.spawn(

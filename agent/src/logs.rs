@@ -29,21 +29,21 @@ use crate::{
     worker::WorkerHandle,
 };
 
-/// Each holds a connection to the engine.
+/// The maximum number of concurrent streams. Each holds a connection to the engine.
 const STREAMS: usize = 32;
-/// Lines in one message: up to 64 KiB each, and a message takes 16 MiB.
+/// The maximum number of lines per message. A line has up to 64 KiB, and a message is limited to 16 MiB.
 const LINES: usize = 128;
-/// Messages in transit.
+/// The maximum number of messages in flight.
 const QUEUE: usize = 2;
 
-/// Serves requests for output.
+/// Serves log requests.
 pub(crate) struct LogPusher {
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     streams: LeaderStreams,
 }
 
-/// One stream.
+/// One log stream.
 struct Push {
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
@@ -60,7 +60,7 @@ impl LogPusher {
         Self { runtime, worker, streams: LeaderStreams::new(STREAMS, tracker, stop) }
     }
 
-    /// Sends output to this master.
+    /// Starts streaming logs to this master.
     pub(crate) fn start(&self, master: &Master, start: v1::StartLogs) {
         let (messages, outgoing) = mpsc::channel(QUEUE);
         let push = Push { runtime: Arc::clone(&self.runtime), worker: self.worker.clone(), messages };
@@ -71,7 +71,7 @@ impl LogPusher {
 }
 
 impl Push {
-    /// Runs until the master ends the call.
+    /// Runs until the master closes the call.
     async fn serve(
         self,
         mut client: AgentServiceClient<Channel>,
@@ -86,7 +86,7 @@ impl Push {
                     self.refuse(start.stream_id, "too many log streams are already open on this node").await;
                 }
             }
-            // The last message has been delivered when the master has answered.
+            // Wait for the master's response, which confirms delivery of the last message.
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -100,7 +100,7 @@ impl Push {
         let _master_is_gone = self.messages.send(last).await;
     }
 
-    /// Drops the sender at its end, which ends the call.
+    /// Drops the sender on return, which closes the request stream.
     async fn run(self, start: v1::StartLogs) {
         let (stream_id, follow) = (start.stream_id.clone(), start.follow && !start.previous);
         let (age, missing) = match start.previous {
@@ -111,7 +111,7 @@ impl Push {
             Ok(read) => read,
             Err(reason) => return self.refuse(stream_id, &reason).await,
         };
-        // Sent at once, even if there is no output yet, because the master waits for the stream.
+        // Sent immediately, even without any output, because the master is waiting for the stream.
         let opening = v1::PushLogsRequest { stream_id: stream_id.clone(), ..Default::default() };
         if self.messages.send(opening).await.is_err() {
             return;
@@ -140,8 +140,8 @@ impl Push {
         }
     }
 
-    /// Returns the attempt of the newest container: the current attempt or, until that has a container, the previous
-    /// one. 0 = not known.
+    /// Returns the attempt of the latest container: the current attempt, or the previous one if the current attempt has
+    /// no container yet. 0 = unknown.
     fn newest_attempt(&self, instance: InstanceId, newest: Option<&String>) -> u32 {
         match self.worker.holdings().borrow().news.get(&instance) {
             Some(News::Observed(observed)) => {
@@ -152,7 +152,7 @@ impl Push {
         }
     }
 
-    /// Sends the output of one container. Returns whether the master still listens.
+    /// Streams the output of one container. Returns whether the master is still connected.
     async fn push(&self, container: &str, attempt: u32, query: LogQuery) -> Result<bool, RuntimeError> {
         let mut lines = self.runtime.logs(container, query).ready_chunks(LINES);
         while let Some(chunk) = lines.next().await {
@@ -174,12 +174,13 @@ impl Push {
         Ok(true)
     }
 
-    /// Returns the next container with its attempt; `None` = there will be no other.
+    /// Waits for the next container, and returns it with its attempt; `None` = there will be no more containers.
     async fn next_container(&self, instance: InstanceId, before: &str) -> Option<(String, u32)> {
         let mut holdings = self.worker.holdings();
         let held = holdings.wait_for(|held| match held.news.get(&instance) {
             Some(News::Observed(observed)) => {
-                // Only a container that has started, because an engine may end the log of one that has not.
+                // Wait until the container has started, because the engine may close the log stream of one that has
+                // not.
                 let is_other = !observed.container_id.is_empty() && observed.container_id != before;
                 is_other && observed.progress.phase >= Phase::Running || observed.progress.phase.is_terminal()
             }

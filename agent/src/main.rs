@@ -23,10 +23,11 @@ use tokio::signal::unix::{SignalKind, signal};
 fn main() -> ExitCode {
     let done = match Task::parse(std::env::args_os()) {
         Ok(Task::Run(config)) => {
-            // At a more detailed level it would log whole requests, and with them the environment of containers.
+            // At a more verbose level, bollard would log entire requests, including the environment variables of
+            // containers.
             logs::init(config.log_format, "info", "bollard=info".parse().ok());
             open_files::raise_limit();
-            // Before anything else opens a file or starts a thread.
+            // This must happen before anything else opens a file or starts a thread.
             let sockets = SocketStore::of_process();
             run(*config, sockets)
         }

@@ -38,7 +38,7 @@ pub(crate) async fn serve(address: SocketAddr, sources: Sources, stop: Cancellat
     scrape::serve(address, render, stop).await;
 }
 
-/// Returns the text of all metrics.
+/// Renders all metrics in the exposition format.
 fn render(sources: &Sources, kernel: &Labels, started_at: Timestamp) -> String {
     let mut page = Page::default();
     let build = Labels::from([("version", env!("CARGO_PKG_VERSION")), ("node", &sources.node)]);

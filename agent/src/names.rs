@@ -24,12 +24,12 @@ pub(crate) use self::container_addresses::{Addresses, ContainerAddresses};
 use self::server::Server;
 use crate::runtime::{ContainerRuntime, Resolver};
 
-/// The bridge of the network that containers are connected to. They see its address as the node's.
+/// The bridge of the containers' network. Containers reach the node at its address.
 const BRIDGE: &str = "docker0";
 /// The retry interval if the address is in use or does not exist yet.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// How this node serves names.
+/// The name server settings of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NamesConfig {
     /// The name server's address; `None` = the address of the engine's bridge. It is added to the loopback interface if
@@ -43,7 +43,7 @@ pub(crate) struct NameServer {
     names: ServiceNames,
     containers: ContainerAddresses,
     runtime: Arc<dyn ContainerRuntime>,
-    /// Questions that arrive while the agent restarts wait in them.
+    /// These sockets queue the queries that arrive while the agent restarts.
     sockets: SocketStore,
 }
 
@@ -70,7 +70,7 @@ impl NameServer {
                     return;
                 }
                 Err(error) => {
-                    // An engine that has no network yet creates no containers either.
+                    // An engine without a network cannot create containers yet either.
                     let is_coming = error.kind() == std::io::ErrorKind::NotFound;
                     self.runtime.resolve_with(if is_coming { Resolver::Expected } else { Resolver::Engine });
                     let text = error.to_string();
@@ -101,16 +101,16 @@ impl NameServer {
         };
         let server =
             Server::bind(address, Arc::clone(&self.names.zone), self.containers.clone(), &self.sockets)?;
-        // The server had another address before.
+        // Close inherited sockets, in case the server previously used a different address.
         self.sockets.close_unused(ListeningPart::NameServer);
         Ok((address, server))
     }
 }
 
-/// Removes all addresses that this node has added. Returns how many there were.
+/// Removes all addresses that this node has added, and returns their number.
 ///
 /// # Errors
-/// The system does not let this process change addresses.
+/// This process is not permitted to change addresses.
 pub fn uninstall(node: skein_common::NodeId) -> std::io::Result<usize> {
     let loopback = Loopback::open(node)?;
     let held = loopback.held()?;
@@ -118,7 +118,7 @@ pub fn uninstall(node: skein_common::NodeId) -> std::io::Result<usize> {
     Ok(held.len())
 }
 
-/// Whether a question comes from this machine itself. If it were forwarded, the name server could end up asking itself.
+/// Whether a query comes from this machine. Forwarding such a query could create a loop.
 fn is_own(source: IpAddr, own: Ipv4Addr) -> bool {
     source.is_loopback() || source.to_canonical() == IpAddr::V4(own)
 }

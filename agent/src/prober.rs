@@ -26,16 +26,16 @@ use tokio::{net::TcpStream, sync::Semaphore, time};
 
 use crate::runtime::ContainerRuntime;
 
-/// Concurrent connections; each takes a file descriptor for a moment.
+/// The maximum number of concurrent probe connections. Each briefly holds a file descriptor.
 const CONNECTIONS_AT_ONCE: usize = 256;
-/// Concurrent programs; each makes the engine start a process.
+/// The maximum number of concurrent exec probes. The engine starts a process for each.
 const PROGRAMS_AT_ONCE: usize = 32;
-/// The time for ending a program that takes too long.
+/// The timeout for terminating an exec probe that has timed out.
 const END_LIMIT: Duration = Duration::from_secs(3);
-/// A cause is read by people, stored by masters and sent with every report.
+/// Failure causes are shown to users, stored by the masters and sent with every report.
 const LONGEST_CAUSE: usize = 256;
 
-/// The engine's ids of a container and of a program in it.
+/// Hung exec probes, each with the engine's container id and exec id.
 type Hanging = BTreeMap<(InstanceId, ProbeKind), (String, String)>;
 
 /// Cheap to clone.
@@ -48,7 +48,7 @@ pub(crate) struct Prober {
 struct Shared {
     connections: Semaphore,
     programs: Semaphore,
-    /// Programs that did not end in time. No second one is started beside them.
+    /// Exec probes that timed out. A probe is not started again while its previous command is still running.
     hanging: Mutex<Hanging>,
 }
 
@@ -68,7 +68,7 @@ impl Prober {
             None => ProbeOutcome::Unknown,
         };
         let outcome = match outcome {
-            // A container that stands still for a backup must not be restarted for it.
+            // A container that is paused for a backup must not be restarted for failing its probe.
             ProbeOutcome::Failed(_) if self.runtime.is_paused(&run.container) => ProbeOutcome::Unknown,
             ProbeOutcome::Failed(cause) => ProbeOutcome::Failed(short(&cause)),
             outcome => outcome,
@@ -118,7 +118,7 @@ impl Prober {
             }
             Ok(Err(error)) => of_engine(&error),
             Err(_) => {
-                // This works only if the agent has the permission. Otherwise the next test finds the program still
+                // This requires permission to signal the process. Without it, the next check finds the command still
                 // running.
                 let _ended = time::timeout(END_LIMIT, self.runtime.end_exec(&exec)).await;
                 self.hanging().insert(key, (run.container.clone(), exec));
@@ -127,7 +127,7 @@ impl Prober {
         }
     }
 
-    /// Forgets an instance that left nothing on the node.
+    /// Forgets an instance that has been removed from the node.
     pub(crate) fn forget(&self, instance: InstanceId) {
         self.hanging().retain(|(hanging, _), _| *hanging != instance);
     }
@@ -137,8 +137,8 @@ impl Prober {
     }
 }
 
-/// A program that cannot be found is the container's fault; an engine that does not answer is not. A missing container
-/// is noticed elsewhere.
+/// A missing executable fails the probe, but an unresponsive engine does not. A missing container is detected
+/// elsewhere.
 fn of_engine(error: &RuntimeError) -> ProbeOutcome {
     match error {
         RuntimeError::Rejected(reason) | RuntimeError::Failed(reason) => ProbeOutcome::Failed(reason.clone()),
@@ -162,8 +162,8 @@ async fn ask(test: &ProbeTest, target: SocketAddr) -> ProbeOutcome {
         ProbeTest::Http { path, headers, .. } => http::get(stream, target, path, headers).await,
         ProbeTest::Tcp { .. } => Ok(()),
         ProbeTest::Grpc { service, .. } => {
-            // This connection only shows whether the port is open, with a clearer error than that of a failed call. The
-            // call opens its own.
+            // This connection only checks that the port is open, because its error is clearer than a failed gRPC
+            // call's. The call opens its own connection.
             drop(stream);
             grpc::check(target, service).await
         }

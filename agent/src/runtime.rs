@@ -38,7 +38,7 @@ use crate::kernel_stats::{Stalls, network::Traffic};
 /// rejects more cores than the node has. A limit above the node's core count has no effect.
 pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
-/// Labels by which containers are found again. Docker spells the keys `io.skein.<field>`.
+/// The labels that identify a container. In Docker, the keys are `io.skein.<field>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub instance: InstanceId,
@@ -61,13 +61,13 @@ pub struct Owner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerConfig {
     pub identity: Identity,
-    /// The engine's id of the image that the last attempt had; empty = the image that `container` names.
+    /// The engine's id of the previous attempt's image; empty = use the image that `container` specifies.
     pub image: String,
     pub container: ContainerSpec,
     pub resources: ResourceRequirements,
     pub ports: Vec<PortBinding>,
-    /// Also publishes the ports that the image exposes, on the host ports that they had before (`host_port`) or on
-    /// ports that the engine chooses. `None` = they are not needed.
+    /// Also publishes the ports that the image exposes, on their previous host ports (`host_port`) or on ports that the
+    /// engine chooses. `None` = do not publish them.
     pub exposed: Option<Vec<PortBinding>>,
     /// Generic resources of the node that are assigned to the container.
     pub devices: Vec<DeviceShare>,
@@ -75,7 +75,7 @@ pub struct ContainerConfig {
     pub files: Vec<FileMount>,
 }
 
-/// The cluster's login for the registry of an image.
+/// The cluster's credentials for an image registry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RegistryLogin {
     pub name: String,
@@ -83,7 +83,7 @@ pub struct RegistryLogin {
 }
 
 impl RegistryLogin {
-    /// Reads `NAME:PASSWORD`.
+    /// Parses `NAME:PASSWORD`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (name, password) = text.trim_end_matches(['\r', '\n']).split_once(':')?;
@@ -97,7 +97,7 @@ impl std::fmt::Debug for RegistryLogin {
     }
 }
 
-/// A file of the node that a container can read.
+/// A file on the node that is mounted read-only into a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileMount {
     pub source: PathBuf,
@@ -105,18 +105,18 @@ pub struct FileMount {
     pub target: String,
 }
 
-/// One of our containers, as the engine shows it.
+/// One of our containers, as the engine reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerView {
     /// The engine's id.
     pub id: String,
     pub identity: Identity,
-    /// The engine's id of its image; empty = not known.
+    /// The engine's id of the container's image; empty = unknown.
     pub image: String,
     pub status: ContainerStatus,
     /// The container's own address on the node's bridge, while it runs.
     pub address: Option<IpAddr>,
-    /// Ports of the node that lead to the container, while it runs.
+    /// The host ports that are mapped to the container while it runs.
     pub ports: Vec<PortBinding>,
 }
 
@@ -128,7 +128,7 @@ pub struct ExecEnd {
     pub output: String,
 }
 
-/// Something happened to one of our containers, or may have.
+/// A change, or possible change, to one of our containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeEvent {
     /// Inspect this container again (it started, died, was removed, or its health changed). `container` is the engine's
@@ -161,7 +161,7 @@ pub struct LogQuery {
 pub struct ExecCommand {
     /// The executable and its arguments.
     pub command: Vec<String>,
-    /// With a terminal, which combines stdout and stderr.
+    /// Whether to allocate a terminal, which merges stdout and stderr.
     pub tty: bool,
     pub stdin: bool,
     /// Empty = the user of the container.
@@ -181,7 +181,7 @@ pub struct Exec {
     pub input: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
-/// Where a stream of bytes leads in a running container.
+/// The target of a byte stream in a running container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StreamTarget {
     /// A TCP port at the container's own address.
@@ -190,7 +190,7 @@ pub enum StreamTarget {
     ReadPath(String),
     /// A tar archive is extracted into this directory, or into its parent if the path is not a directory.
     WritePath(String),
-    /// The main process, from what it writes next.
+    /// The main process, starting with its next output.
     MainProcess,
 }
 
@@ -210,11 +210,11 @@ pub struct ContainerStream {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MainProcess {
     pub tty: bool,
-    /// It reads its stdin.
+    /// Whether its stdin is open.
     pub stdin: bool,
 }
 
-/// What a path of a container leads to.
+/// The result of resolving a path in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContainerPath {
     pub exists: bool,
@@ -236,8 +236,8 @@ pub struct TerminalSize {
     pub rows: u16,
 }
 
-/// Counters of one container since its start, and current levels. Rates are computed from two samples. `None` = neither
-/// kernel nor engine reports the value.
+/// A container's counters since it started, and its current gauges. Rates are computed from two samples. `None` =
+/// neither the kernel nor the engine reports the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ContainerSample {
     pub at: Timestamp,
@@ -249,15 +249,15 @@ pub struct ContainerSample {
     pub processes: Option<u64>,
     /// Processes and threads.
     pub pids: Option<u64>,
-    /// Processes that were killed for lack of memory.
+    /// The number of OOM-killed processes.
     pub oom_kills: Option<u64>,
     pub stalls: Stalls,
 }
 
-/// Bytes of a container's memory.
+/// A container's memory usage, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemoryLevels {
-    /// File cache included.
+    /// Includes the file cache.
     pub usage: u64,
     /// Usage without inactive file cache.
     pub working_set: u64,
@@ -266,10 +266,10 @@ pub struct MemoryLevels {
     pub anonymous: Option<u64>,
 }
 
-/// How much its CPU limit has slowed a container down. Without a limit there are no periods.
+/// How much a container was throttled by its CPU limit. Without a limit, there are no periods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Throttling {
-    /// Periods in which it wanted to run.
+    /// The number of periods in which the container was runnable.
     pub periods: u64,
     /// The number of those periods in which it was throttled.
     pub throttled_periods: u64,
@@ -292,14 +292,14 @@ pub struct ImageStore {
     pub images: Vec<StoredImage>,
 }
 
-/// The name server for containers that name none themselves.
+/// The name server for containers that do not configure their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Resolver {
     /// The engine's own.
     #[default]
     Engine,
-    /// This agent's, which does not listen yet. Creating a container waits for it for a moment, because a container's
-    /// name server cannot be changed later.
+    /// The agent's name server, which is not listening yet. Container creation briefly waits for it, because a
+    /// container's name server cannot be changed later.
     Expected,
     Agent(Ipv4Addr),
 }
@@ -313,10 +313,10 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Sets the name server for containers that are created from now on.
     fn resolve_with(&self, _resolver: Resolver) {}
 
-    /// Returns name and version for people, e.g. `docker 20.10.24`.
+    /// Returns a human-readable name and version, such as `docker 20.10.24`.
     async fn version(&self) -> Result<String, RuntimeError>;
 
-    /// Returns every owner that has containers on this engine, each once.
+    /// Returns the distinct owners of the containers on this engine.
     async fn owners(&self) -> Result<Vec<Owner>, RuntimeError>;
 
     /// Returns all containers of `owner`, or only one instance's containers.
@@ -334,7 +334,7 @@ pub trait ContainerRuntime: VolumeRuntime {
 
     async fn pull(&self, image: &str) -> Result<(), RuntimeError>;
 
-    /// Like [`ContainerRuntime::pull`], with this login instead of one that the node has.
+    /// Like [`ContainerRuntime::pull`], but with these credentials instead of the node's.
     async fn pull_as(&self, image: &str, _login: &RegistryLogin) -> Result<(), RuntimeError> {
         self.pull(image).await
     }
@@ -352,13 +352,13 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// foreign one has it, the error is `Rejected`; if the image is missing, it is `Image`.
     async fn create(&self, owner: Owner, config: &ContainerConfig) -> Result<String, RuntimeError>;
 
-    /// Starts a container. Starting one that runs is no error.
+    /// Starts a container. It is not an error if the container is already running.
     async fn start(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Sends the stop signal, then SIGKILL after `grace`. Stopping a stopped or missing container is no error.
+    /// Sends the stop signal, then SIGKILL after `grace`. It is not an error if the container is stopped or missing.
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError>;
 
-    /// Removes a container with its anonymous volumes, and kills it if it runs. A missing container is no error.
+    /// Removes a container and its anonymous volumes, killing it if it is running. A missing container is not an error.
     async fn remove(&self, id: &str) -> Result<(), RuntimeError>;
 
     /// Returns the counters of a running container.
@@ -400,7 +400,7 @@ pub trait ContainerRuntime: VolumeRuntime {
     async fn end_exec(&self, exec: &str) -> Result<(), RuntimeError>;
 }
 
-/// `skein-<service>-<slot>-<instance>-<attempt>`: the same step always gives the same name.
+/// Returns `skein-<service>-<slot>-<instance>-<attempt>`. A retried step always produces the same name.
 #[must_use]
 pub fn container_name(identity: &Identity) -> String {
     format!("skein-{}-{}-{}-{}", identity.service_name, identity.slot, identity.instance, identity.attempt)

@@ -41,10 +41,10 @@ pub struct SecretsFolder {
 }
 
 impl SecretsFolder {
-    /// Creates nothing.
+    /// Does not create the directory.
     #[must_use]
     pub fn new(shared: &Path, node: NodeId) -> Self {
-        // The engine wants absolute paths.
+        // The engine requires absolute paths.
         let shared = std::path::absolute(shared).unwrap_or_else(|_| shared.to_owned());
         Self { own: shared.join(node.to_string()), shared }
     }
@@ -119,7 +119,7 @@ mod tests {
         std::os::unix::fs::symlink(two.path(), one.path()).unwrap();
         assert!(matches!(one.open(), Err(SecretsFolderError::Foreign(_))));
 
-        // A kernel's file system that is no memory, and in which nothing can be created.
+        // procfs is not tmpfs or ramfs, and nothing can be created in it.
         let error =
             SecretsFolder::new(Path::new("/proc/secrets"), NodeId::from_random(1)).open().unwrap_err();
         let text = error.to_string();

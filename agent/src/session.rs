@@ -34,12 +34,12 @@ use crate::{
     runtime::ContainerRuntime,
 };
 
-/// Time limit for asking the engine for its version, which happens before each Hello until it is known.
+/// The timeout for querying the engine's version, which happens before each Hello until the version is known.
 const VERSION_LIMIT: Duration = Duration::from_secs(1);
 
-/// The parts of the agent that a session needs.
+/// The node's identity and settings, as a session needs them.
 pub(crate) struct SessionConfig {
-    /// Addresses that the user named.
+    /// The addresses that the user configured.
     pub(crate) masters: Vec<String>,
     pub(crate) node: NodeId,
     pub(crate) incarnation: u64,
@@ -54,9 +54,9 @@ pub(crate) struct Session {
     dialer: Dialer,
     credentials: Credentials,
     connection: watch::Sender<Connection>,
-    /// Set when the agent must end because the cluster refuses its token.
+    /// Set when the agent must exit because the cluster rejected its token.
     refusal: Arc<OnceLock<String>>,
-    /// Why there is no session; logged once.
+    /// Why there is no session, kept so that it is logged only once.
     condition: String,
 }
 
@@ -88,13 +88,13 @@ impl Session {
         }
     }
 
-    /// Returns when the worker has ended.
+    /// Runs sessions one at a time, until the agent stops or its token is rejected.
     async fn sessions(&mut self) {
-        // If a Hello left out running instances, the masters would replace them.
+        // If a Hello omitted running instances, the masters would replace them.
         let mut holdings = self.parts.worker.holdings();
         while holdings.wait_for(|holdings| holdings.complete).await.is_ok() {
-            // To the masters, a Hello means that the node can run instances. An existing session continues and reports
-            // that the engine does not answer.
+            // The masters take a Hello to mean that the node can run instances, so wait for the engine. An existing
+            // session stays open and reports an unresponsive engine.
             if self.parts.engine.wait_for(|answers| *answers).await.is_err() {
                 return;
             }
@@ -106,7 +106,7 @@ impl Session {
             self.connection.send_if_modified(|connection| connection.leader.take().is_some());
             match &end {
                 End::Redirected { leader, masters } => self.dialer.redirected(leader, masters.clone()),
-                // The same leader, at once.
+                // Reconnect to the same leader immediately.
                 End::NewKey => self.dialer.redirected(&address, Vec::new()),
                 End::Credentials(error @ CredentialsError::Token(_)) => {
                     let _is_first = self.refusal.set(error.to_string());
@@ -185,8 +185,8 @@ impl Session {
         }
     }
 
-    /// Returns the other nodes whose containers the engine holds. If the engine does not answer now, the next Hello
-    /// names them.
+    /// Returns the other nodes that have containers on this engine. If the engine is unresponsive, the next Hello lists
+    /// them.
     async fn neighbours(&self) -> Vec<(ClusterId, NodeId)> {
         let owners = time::timeout(VERSION_LIMIT, self.runtime.owners()).await;
         let owners = owners.ok().and_then(Result::ok).unwrap_or_default();
@@ -194,7 +194,7 @@ impl Session {
         others.map(|owner| (owner.cluster, owner.node)).collect()
     }
 
-    /// If the engine does not answer, the session starts without its version.
+    /// If the engine is unresponsive, the session starts without its version.
     async fn learn_runtime_version(&mut self) {
         let known = &mut self.config.description.runtime_version;
         if known.is_empty()
@@ -209,7 +209,7 @@ impl Session {
         let error = end as &dyn Error;
         let condition = match end {
             End::Redirected { leader, .. } if !leader.is_empty() => return,
-            // An election, a restart, or a leader that has gone: the next connection attempt will show.
+            // This may be an election, a restart or a lost leader. The next connection attempt will show which.
             End::Redirected { .. }
             | End::Closed
             | End::Silent(_)
@@ -221,7 +221,7 @@ impl Session {
             }
             End::Unreachable(_) | End::NoWelcome => "unreachable".to_owned(),
             End::Credentials(error) if error.is_temporary() => "unreachable".to_owned(),
-            // All masters give the same reason, and the agent asks one after the other.
+            // Omit the address, because the agent tries each master in turn and all of them give the same reason.
             End::Credentials(_) | End::Refused(_) => chain(end),
             End::NotObeyed(_) | End::OtherTerm { .. } | End::Malformed(_) => {
                 format!("{address}: {}", chain(end))
@@ -243,7 +243,7 @@ impl Session {
     }
 }
 
-/// An error and what caused it, on one line.
+/// Formats an error and its causes on one line.
 fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

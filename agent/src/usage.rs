@@ -44,22 +44,22 @@ use crate::{
     runtime::{ContainerRuntime, ContainerSample, Throttling},
 };
 
-/// Containers sampled at the same time.
+/// The maximum number of containers sampled concurrently.
 const SAMPLES_AT_ONCE: usize = 4;
-/// After this time a container is left out of the round.
+/// A container that takes longer to sample is skipped in this round.
 const SAMPLE_LIMIT: Duration = Duration::from_secs(5);
-/// From the start to the first round, and from a new container to its first sample.
+/// The delay before the first round, and before the first sample of a new container.
 const SOON: Duration = Duration::from_secs(1);
 
 /// The result of one round. Before the first, everything is zero, including `host.at`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct UsageReport {
     pub host: HostUsage,
-    /// Containers that were sampled twice, by instance.
+    /// The usage of containers that have been sampled at least twice, ordered by instance.
     pub instances: Vec<InstanceUsage>,
     /// The counters that these values were computed from.
     pub counters: Arc<Counters>,
-    /// The measurements of the minutes before.
+    /// The samples of the last few minutes.
     pub history: History,
 }
 
@@ -67,7 +67,7 @@ pub struct UsageReport {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Counters {
     pub host: HostCounters,
-    /// By instance.
+    /// Ordered by instance.
     pub containers: Vec<(RunningContainer, ContainerSample)>,
 }
 
@@ -85,19 +85,19 @@ pub struct RunningContainer {
     pub assignment: Option<Arc<Assignment>>,
 }
 
-/// The host is sampled outside the async threads, because a file system may hang. In that case the running sample is
-/// waited for, and no second one starts.
+/// The host is sampled on a blocking thread, because a file system may hang. While it hangs, later rounds wait for the
+/// same sample instead of starting another.
 #[derive(Debug)]
 enum Host {
     Idle(Box<HostSampler>),
     Sampling(task::JoinHandle<(Box<HostSampler>, HostReading)>),
-    /// Its thread panicked.
+    /// The sampling thread panicked.
     Lost,
 }
 
 type HostReading = (HostUsage, HostCounters);
 
-/// The task that measures; spawn [`UsageSampler::run`].
+/// The sampling task; spawn [`UsageSampler::run`].
 pub struct UsageSampler {
     runtime: Arc<dyn ContainerRuntime>,
     running: watch::Receiver<Arc<[RunningContainer]>>,
@@ -107,7 +107,7 @@ pub struct UsageSampler {
     reports: watch::Sender<UsageReport>,
     /// The last sample of each container.
     samples: HashMap<String, ContainerSample>,
-    /// Containers that were sampled twice.
+    /// The usage of containers that have been sampled at least twice.
     usage: BTreeMap<InstanceId, InstanceUsage>,
 }
 
@@ -181,7 +181,7 @@ impl UsageSampler {
         }
         let host = if due.contains(&monitoring.interval) { self.host().await } else { self.last_host() };
         self.usage.retain(|instance, _| running.iter().any(|one| one.instance == *instance));
-        // The usage of a container that does not answer now is not known.
+        // If a container cannot be sampled in this round, its usage is unknown.
         for one in &in_round {
             self.usage.remove(&one.instance);
         }
@@ -216,7 +216,7 @@ impl UsageSampler {
             .await
     }
 
-    /// While the file system does not answer, returns the last reading again, with its old time.
+    /// Samples the host. While a file system hangs, returns the previous reading with its original timestamp.
     async fn host(&mut self) -> HostReading {
         let mut sampling = match std::mem::replace(&mut self.host, Host::Lost) {
             Host::Idle(mut sampler) => task::spawn_blocking(move || {
@@ -255,7 +255,7 @@ fn usage(instance: InstanceId, earlier: &ContainerSample, later: &ContainerSampl
         return None;
     }
     let nanos = |cpu: Duration| u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX);
-    // Nanoseconds of CPU per second are millionths of thousandths of a core.
+    // CPU nanoseconds per second, divided by a million, are millicores.
     let cpu_millis = per_second(nanos(earlier.cpu), nanos(later.cpu), passed) / 1_000_000;
     let (traffic, before) = (&later.traffic, &earlier.traffic);
     let disk = earlier.disk.zip(later.disk);
@@ -275,28 +275,27 @@ fn usage(instance: InstanceId, earlier: &ContainerSample, later: &ContainerSampl
     })
 }
 
-/// If a process is killed for lack of memory, its container usually ends, too, and the kernel's count is lost.
+/// Adds the OOM kills of earlier attempts. An OOM kill usually stops the container, which discards the kernel's count.
 fn with_earlier_kills(sample: ContainerSample, earlier: u32) -> ContainerSample {
     let earlier = u64::from(earlier);
     let known = sample.oom_kills.or((earlier > 0).then_some(0));
     ContainerSample { oom_kills: known.map(|kills| kills + earlier), ..sample }
 }
 
-/// Without a limit there are no periods, and nothing holds it back.
+/// Returns the share of throttled periods, in thousandths. Without a CPU limit there are no periods, so it is zero.
 fn throttled((before, now): (Throttling, Throttling)) -> u16 {
     let periods = now.periods.saturating_sub(before.periods);
     let throttled = now.throttled_periods.saturating_sub(before.throttled_periods);
     permille(throttled.into(), periods.into())
 }
 
-/// Growth of a counter per second; zero when it began anew.
+/// Returns a counter's rate per second, or zero if the counter was reset.
 fn per_second(earlier: u64, later: u64, passed: Duration) -> u64 {
     let grown = u128::from(later.saturating_sub(earlier)) * 1_000_000_000;
     u64::try_from(grown / passed.as_nanos().max(1)).unwrap_or(u64::MAX)
 }
 
-/// Returns how often to measure a container: as its service wants, or as often as the machine if no master has sent its
-/// assignment.
+/// Returns a container's sampling interval: its service's, or the host's if no master has sent its assignment.
 fn interval(monitoring: &Monitoring, container: &RunningContainer) -> Duration {
     let service = container.assignment.as_ref().map(|assignment| assignment.service);
     service.map_or(monitoring.interval, |service| monitoring.interval_of(service))

@@ -39,27 +39,27 @@ use crate::{
     worker::WorkerHandle,
 };
 
-/// Each reads a disk as fast as it can.
+/// The maximum number of concurrent tasks. Each reads a disk at full speed.
 const TASKS: usize = 2;
-/// Messages in transit.
+/// The maximum number of messages in flight.
 const QUEUE: usize = 4;
 /// A master must send the task within this time.
 const SAID_WITHIN: Duration = Duration::from_secs(10);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
-/// Serves tasks.
+/// Serves volume task requests.
 pub(crate) struct VolumeTaskServer {
     node: Arc<Node>,
     streams: LeaderStreams,
 }
 
-/// What tasks need to know of this node.
+/// The node settings that volume tasks need.
 pub(crate) struct NodeSettings {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     /// The `skein-volumes` binary.
     pub(crate) program: PathBuf,
-    /// Where the agent keeps its files; `None` = it keeps none.
+    /// The agent's data directory; `None` = it has none.
     pub(crate) data_dir: Option<PathBuf>,
 }
 
@@ -67,18 +67,18 @@ pub(crate) struct NodeSettings {
 #[derive(Debug)]
 struct TaskFailure {
     reason: String,
-    /// Volumes may not have the content that they had before.
+    /// Whether the task may have modified volume content.
     has_changed: bool,
 }
 
 impl From<String> for TaskFailure {
-    /// Almost everything can only fail before a volume is changed.
+    /// Most failures can only occur before a volume is modified.
     fn from(reason: String) -> Self {
         Self { reason, has_changed: false }
     }
 }
 
-/// What tasks work with.
+/// The state that all volume tasks share.
 struct Node {
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
@@ -86,7 +86,7 @@ struct Node {
     name: String,
     program: PathBuf,
     paused: PausedContainers,
-    /// Set when nothing is left of the copies that an earlier run of the agent did not complete.
+    /// Set once the incomplete copies of a previous agent run have been removed.
     has_recovered_copies: OnceCell<()>,
     tracker: TaskTracker,
 }
@@ -112,7 +112,7 @@ impl VolumeTaskServer {
         Self { node, streams: LeaderStreams::new(TASKS, tracker, stop) }
     }
 
-    /// Carries out a task for this master.
+    /// Runs a task for this master.
     pub(crate) fn start(&self, master: &Master, start: v1::StartVolumeTask) {
         let node = Arc::clone(&self.node);
         self.streams
@@ -153,13 +153,13 @@ async fn serve(
         }
     };
     if messages.send(last).await.is_ok() {
-        // The last message has been delivered when the master has ended the stream.
+        // Wait for the master to close the stream, which confirms delivery of the last message.
         drop(messages);
         while let Ok(Some(_)) = orders.message().await {}
     }
 }
 
-/// Returns `None` if the stream ends first. Then the task has been cancelled.
+/// Returns `None` if the stream closes first, which cancels the task.
 async fn run(
     node: &Node,
     messages: &mpsc::Sender<v1::ServeVolumeTaskRequest>,
@@ -176,7 +176,7 @@ async fn run(
     }
 }
 
-/// Returns when the master does not listen any more.
+/// Sends progress reports until the master disconnects.
 async fn report(progress: &watch::Sender<Progress>, messages: &mpsc::Sender<v1::ServeVolumeTaskRequest>) {
     let began = Instant::now();
     loop {
@@ -260,13 +260,13 @@ fn found(backups: Vec<Backup>) -> v1::VolumeTaskResult {
 }
 
 impl Node {
-    /// Returns whose containers and volumes are ours.
+    /// Returns the owner that identifies our containers and volumes.
     fn owner(&self) -> Result<Owner, String> {
         let cluster = self.worker.cluster().ok_or("this node has not joined a cluster yet")?;
         Ok(Owner { cluster, node: self.id })
     }
 
-    /// Returns the newest container of an instance.
+    /// Returns the latest container of an instance.
     async fn container(&self, instance: &str) -> Option<String> {
         self.worker.containers(instance.parse().ok()?).await.into_iter().next()
     }

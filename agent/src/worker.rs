@@ -46,12 +46,12 @@ use crate::{
     usage::RunningContainer,
 };
 
-/// One session makes one request at a time, and there are a few readers of logs.
+/// The capacity of the request queue. The session sends one request at a time, and there are a few log readers.
 const REQUESTS: usize = 16;
-/// Inputs that are taken together before the core decides. The limit keeps a flood from postponing decisions.
+/// The maximum number of inputs batched before a reconcile, so that a flood of inputs cannot delay decisions.
 const INPUTS_AT_ONCE: usize = 256;
 
-/// Why the agent does not obey a leader.
+/// Why the agent rejects a leader.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(
@@ -86,10 +86,10 @@ pub struct WorkerHandle {
 }
 
 impl WorkerHandle {
-    /// A leader welcomed this node. Returns when the leader's term and cluster are on disk.
+    /// Accepts a leader that has welcomed this node. Returns once the leader's term and cluster are persisted.
     ///
     /// # Errors
-    /// [`JoinError`]: this leader must not be obeyed.
+    /// [`JoinError`] if the agent must not follow this leader.
     pub async fn join(&self, cluster: ClusterId, term: u64) -> Result<(), JoinError> {
         self.ask(|reply| WorkerRequest::Join { cluster, term, reply }).await.unwrap_or(Err(JoinError::Ending))
     }
@@ -104,7 +104,7 @@ impl WorkerHandle {
         self.ask(|reply| WorkerRequest::Containers { instance, reply }).await.unwrap_or_default()
     }
 
-    /// Returns the assignments that the agent follows.
+    /// Returns the agent's current assignments.
     pub async fn assignments(&self) -> Vec<Arc<Assignment>> {
         self.ask(|reply| WorkerRequest::Assignments { reply }).await.unwrap_or_default()
     }
@@ -126,12 +126,12 @@ impl WorkerHandle {
         self.running.clone()
     }
 
-    /// Returns which container has which address.
+    /// Returns a receiver for the map from container address to service.
     pub(crate) fn addresses(&self) -> watch::Receiver<Addresses> {
         self.addresses.clone()
     }
 
-    /// Highest term obeyed.
+    /// The highest leader term that the agent has accepted.
     #[must_use]
     pub fn term(&self) -> u64 {
         *self.term.borrow()
@@ -149,11 +149,11 @@ pub(crate) struct Worker {
     clock: Clock,
     state: NodeState,
     requests: mpsc::Receiver<WorkerRequest>,
-    /// The leader that there is a session with.
+    /// The current leader connection.
     connection: watch::Receiver<Connection>,
     /// The balancer's warnings about published ports.
     warnings: watch::Receiver<PortWarnings>,
-    /// `None` until the cluster is known, because only containers of this node in its cluster are looked for.
+    /// `None` until the cluster is known, because containers are selected by cluster and node.
     engine: Option<Engine>,
     wake_at: Option<Instant>,
     checkpoints: CheckpointWriter,
@@ -163,7 +163,7 @@ pub(crate) struct Worker {
     instance_log: InstanceLog,
     files: Files,
     pulled: Pulls,
-    /// Configs that assignments name; `None` = no assignments are known yet.
+    /// The config directories that assignments refer to; `None` = no assignments are known yet.
     kept: Option<BTreeSet<String>>,
     term: watch::Sender<u64>,
     cluster: watch::Sender<Option<ClusterId>>,
@@ -221,7 +221,7 @@ impl Engine {
 }
 
 impl Worker {
-    /// Continues from a checkpoint, if there is one.
+    /// Resumes from a checkpoint, if there is one.
     pub(crate) fn new(
         runtime: Arc<dyn ContainerRuntime>,
         identity: Identity,
@@ -270,7 +270,7 @@ impl Worker {
         (worker, handle)
     }
 
-    /// Runs until `stop` is cancelled; then the checkpoint is up to date.
+    /// Runs until `stop` is cancelled, then writes the final checkpoint.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         loop {
             tokio::select! {
@@ -288,7 +288,7 @@ impl Worker {
         checkpoints.close(|| state.checkpoint()).await;
     }
 
-    /// Returns the next input. Dropping the future loses nothing.
+    /// Returns the next input. Cancel safe.
     async fn next(&mut self) -> Input {
         let checkpoint_at = self.checkpoints.wake_at();
         let wake_at =
@@ -380,7 +380,7 @@ impl Worker {
         }
     }
 
-    /// Removes configs from the disk that no assignment names.
+    /// Removes the configs and secrets that no assignment refers to.
     fn keep_files(&mut self) {
         let mut homes = BTreeSet::new();
         for assignment in self.state.assignments().iter() {
@@ -397,13 +397,13 @@ impl Worker {
         }
     }
 
-    /// Returns the version of the checkpoint that must be on disk before this leader is obeyed.
+    /// Returns the checkpoint version that must be persisted before the agent follows this leader.
     fn join(&mut self, cluster: ClusterId, term: u64) -> Result<u64, JoinError> {
         match self.identity.cluster {
             Some(own) if own != cluster => return Err(JoinError::OtherCluster { own, offered: cluster }),
             Some(_) => {}
             None => {
-                // This blocks, which is acceptable once in the life of a node.
+                // This blocks, which is acceptable because it happens only once per node.
                 self.identity.join(cluster).map_err(JoinError::Identity)?;
                 tracing::info!(%cluster, node = %self.identity.node, "joined the cluster");
                 self.cluster.send_replace(Some(cluster));
@@ -429,7 +429,7 @@ impl Worker {
         }
     }
 
-    /// Decides, and starts the resulting steps.
+    /// Reconciles the state, and starts the resulting steps.
     fn turn(&mut self) {
         let plan = self.state.reconcile(self.clock.now());
         if let Some(Engine { executor, steps, prober, tests, .. }) = &self.engine {
@@ -451,7 +451,7 @@ impl Worker {
             }
             self.instance_log.note(&self.state, &plan.changed);
         }
-        // Published even if nothing changed: containers that an agent finds running at its start are no change.
+        // Publish even if nothing changed, because containers found running at startup do not count as changes.
         self.publisher.publish_addresses(&self.state);
         self.publisher.publish(&self.state, &plan.changed, self.checkpoints.settled());
         self.checkpoints.write(|| self.state.checkpoint());

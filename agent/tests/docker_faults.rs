@@ -35,13 +35,13 @@ use tokio::{
 };
 
 const ID: &str = "6770164fe1d849719d72ce742727a8eba672f75ab49336f907e764233707bdb8";
-/// Nothing here takes long; a test that does has hung.
+/// A test that takes longer than this has hung.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// For a daemon that answers, however busy this machine is.
+/// Timeouts for a responsive daemon, long enough for a busy machine.
 const CALM: Limits = limits(Duration::from_secs(10));
-/// For one that answers first and hangs later, ...
+/// Timeouts for a daemon that responds at first and hangs later.
 const TIGHT: Limits = limits(Duration::from_secs(2));
-/// ... and for one of which no answer is expected.
+/// Timeouts for a daemon that is not expected to respond.
 const SHORT: Limits = limits(Duration::from_millis(300));
 
 const fn limits(of_calls: Duration) -> Limits {
@@ -55,13 +55,13 @@ const fn limits(of_calls: Duration) -> Limits {
     }
 }
 
-/// What comes back for one request.
+/// The scripted response to one request.
 #[derive(Clone)]
 enum Answer {
     Json(u16, String),
-    /// These bytes, a pause before each; then the connection is closed.
+    /// Sends these chunks, each after its delay, then closes the connection.
     Stream(Vec<(Duration, Vec<u8>)>),
-    /// Headers and these bytes, and nothing more.
+    /// Sends the headers and these bytes, then hangs.
     Stall(Vec<u8>),
     Hang,
     Close,
@@ -72,16 +72,16 @@ type Script = Arc<dyn Fn(&str) -> Answer + Send + Sync>;
 
 struct Daemon {
     folder: TempDir,
-    /// `GET /v1.41/…` of every request.
+    /// The request line of every request, such as `GET /v1.41/…`.
     asked: Arc<Mutex<Vec<String>>>,
-    /// What came with the last request that had credentials.
+    /// The most recently received credentials.
     credentials: Arc<Mutex<Option<String>>>,
     server: Option<JoinHandle<()>>,
     limits: Limits,
 }
 
 impl Daemon {
-    /// Not there yet.
+    /// Creates a daemon that is not listening yet.
     fn new() -> Self {
         Self {
             folder: tempfile::tempdir().expect("a folder"),
@@ -92,7 +92,7 @@ impl Daemon {
         }
     }
 
-    /// What its clients bear.
+    /// Sets the timeouts of its clients.
     fn limited(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }
@@ -115,7 +115,7 @@ impl Daemon {
         }));
     }
 
-    /// Every connection breaks, and no process listens any more.
+    /// Closes every connection and stops listening.
     async fn stop(&mut self) {
         if let Some(server) = self.server.take() {
             server.abort();
@@ -123,7 +123,7 @@ impl Daemon {
         }
     }
 
-    /// Removes the socket, too.
+    /// Like `stop`, but also removes the socket file.
     async fn kill(&mut self) {
         self.stop().await;
         std::fs::remove_file(self.folder.path().join("docker.sock")).expect("removed");
@@ -160,7 +160,7 @@ async fn serve(
     }
     let request = head.rsplit_once(" HTTP/1.1").map_or("", |(line, _)| line).to_owned();
     asked.lock().expect("not poisoned").push(request.clone());
-    // Clients that have gone away do not matter here.
+    // Ignore clients that have disconnected.
     let _gone = answer(&mut stream, script(&request)).await;
 }
 
@@ -208,7 +208,7 @@ fn failure(status: u16, message: &str) -> Answer {
     Answer::Json(status, format!("{{\"message\":{message:?}}}"))
 }
 
-/// A daemon that agrees on a version and does `rest` with everything else.
+/// Starts a daemon that negotiates a version and passes all other requests to `rest`.
 fn healthy_but(rest: impl Fn(&str) -> Answer + Send + Sync + 'static) -> Daemon {
     Daemon::with(move |request| match request {
         "GET /version" => json(r#"{"Version":"20.10.24","ApiVersion":"1.41"}"#),
@@ -240,7 +240,7 @@ fn config() -> ContainerConfig {
     }
 }
 
-/// The error of every call there is.
+/// Makes every kind of call, and returns the errors.
 async fn every_error(runtime: &DockerRuntime) -> Vec<(&'static str, RuntimeError)> {
     let mut logs = runtime.logs(ID, LogQuery::default());
     vec![
@@ -283,7 +283,7 @@ async fn a_daemon_that_hangs_is_unavailable_in_time() {
     all_are_unavailable(&Daemon::with(|_| Answer::Hang).limited(SHORT), "hangs from the start").await;
     let begun = Instant::now();
     let later = healthy_but(|request| match request {
-        // A pull may take long, but is bounded by its progress, and its error says so.
+        // A pull is limited by its progress rather than by a timeout, and reports a different error.
         pull if pull.contains("/images/create") => failure(503, "busy"),
         _ => Answer::Hang,
     })
@@ -300,7 +300,8 @@ async fn a_daemon_that_hangs_is_unavailable_in_time() {
     assert!(begun.elapsed() < PATIENCE);
 }
 
-/// While the engine starts a container, calls about it wait. This does not mean that the engine is unavailable.
+/// While the engine starts a container, calls about that container block. This does not mean that the engine is
+/// unavailable.
 #[tokio::test]
 async fn a_look_at_a_container_waits_for_its_start() {
     let started = (Duration::from_millis(100), b"{}".to_vec());
@@ -328,7 +329,7 @@ async fn a_daemon_that_fails_is_believed_only_where_it_says_why() {
         let expected = match call {
             "create" | "start" | "stop" | "remove" => matches!(error, RuntimeError::Failed(_)),
             "pull" => matches!(error, RuntimeError::Image { .. }),
-            // Nothing can be read, so nothing is known.
+            // A failed read leaves the state unknown.
             _ => matches!(error, RuntimeError::Unavailable(_)),
         };
         assert!(expected && error.to_string().contains("no space left"), "{call}: {error:?}");
@@ -411,7 +412,7 @@ async fn a_pull_goes_by_the_login_of_the_node() {
     assert_eq!(sent(), None);
     assert!(said.contains("docker login registry.example.com"), "{said}");
 
-    // The base64 form of these passwords contains the two characters that differ in URLs.
+    // The base64 encoding of these passwords contains the two characters that differ in the URL-safe alphabet.
     for password in ["s?>~?>~?>~", "ss?>~?>~?>~", "sss?>~?>~?>~"] {
         let pair = STANDARD.encode(format!("ann:{password}"));
         let auths = serde_json::json!({ "auths": { "registry.example.com": { "auth": pair } } });
@@ -497,7 +498,7 @@ async fn events_say_once_that_the_daemon_is_away() {
     for _ in 0..2 {
         let away = next(&mut events).await;
         assert!(matches!(away, RuntimeEvent::Unavailable { .. }), "{away:?}");
-        // Several attempts fail meanwhile, silently.
+        // Several reconnect attempts fail in the meantime, without producing events.
         let silent = timeout(Duration::from_millis(300), events.next()).await;
         assert!(silent.is_err(), "{silent:?}");
         daemon.start(eventful);
@@ -541,6 +542,6 @@ async fn logs_of_a_daemon_that_dies_end_with_an_error() {
     let cut = frame("2026-11-23T15:01:01.007Z two\n");
     let daemon = healthy_but(move |_| Answer::Stream(vec![(Duration::ZERO, cut[..cut.len() - 2].to_vec())]));
     let rest: Result<Vec<_>, _> = daemon.runtime().logs(ID, LogQuery::default()).try_collect().await;
-    // The daemon ended in the middle of a frame: what came of it is not lost, and nothing panics.
+    // The daemon exited in the middle of a frame. The partial frame is not lost, and nothing panics.
     assert!(rest.is_ok_and(|lines| lines.len() <= 1));
 }

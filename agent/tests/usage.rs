@@ -92,7 +92,7 @@ async fn what_runs_is_in_the_report_and_what_ended_is_not() {
 
     let (one, two) = (bench.run(1).await, bench.run(2).await);
     bench.publish(&[two.clone(), one.clone()]);
-    // Each got its first sample when it appeared: one round is enough.
+    // One round is enough, because each container was first sampled when it appeared.
     let report = bench.next().await;
     let seen: Vec<_> = report.instances.iter().map(|usage| usage.instance).collect();
     assert_eq!(seen, [one.instance, two.instance]);

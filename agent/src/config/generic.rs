@@ -23,7 +23,7 @@ fn parse(text: &str) -> Option<GenericResource> {
     (!name.is_empty()).then(|| GenericResource { name: name.to_owned(), model: model.to_owned(), count })
 }
 
-/// Devices of one name are numbered in the order of the node's resources.
+/// Devices with the same resource name are numbered in the order of the node's resources.
 pub(super) fn check_devices(
     texts: &[String],
     resources: &[GenericResource],

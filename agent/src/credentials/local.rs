@@ -12,7 +12,7 @@ use tonic::transport::Endpoint;
 
 use super::JoinTarget;
 
-/// Where masters have their sockets.
+/// The directory of the masters' local sockets.
 const SOCKETS: &str = "/run/skein";
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,7 @@ pub enum LocalMaster {
 }
 
 impl LocalMaster {
-    /// Parses `local` and `unix:/path`. `None` = the text means something else.
+    /// Parses `local` and `unix:/path`. Returns `None` for any other string.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         match text.trim() {
             "local" => Some(Self::Any),
@@ -33,7 +33,7 @@ impl LocalMaster {
         }
     }
 
-    /// Waits for the master, and gets a token from it that only this node can use.
+    /// Waits for the master, then requests a token that only this node can use.
     pub async fn token(&self, node: &str) -> JoinTarget {
         let mut said = String::new();
         loop {
@@ -86,7 +86,7 @@ async fn ask(socket: &Path, node: &str) -> Result<JoinTarget, String> {
     Ok(JoinTarget { token, masters: answer.api_addresses })
 }
 
-/// The sockets of masters on this machine. Some may be left by masters that ended suddenly.
+/// Lists the sockets of masters on this machine. Some may be stale, left behind by a master that crashed.
 fn sockets(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path()));
     let mut sockets = entries.collect::<io::Result<Vec<_>>>()?;

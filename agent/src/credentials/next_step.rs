@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use skein_common::Timestamp;
 
-/// What masters give a key. Other values mean that the clocks differ.
+/// The key lifetime that the masters grant. Any other value indicates clock skew.
 const LIFE: Duration = Duration::from_hours(30 * 24);
-/// A key is renewed after this part of its life, and up to [`SPREAD`] later, so that nodes do not renew together.
+/// A key is renewed after this fraction of its lifetime plus a jitter of up to [`SPREAD`], so that nodes do not all
+/// renew at the same time.
 const EARLIEST: f64 = 0.5;
 const SPREAD: f64 = 0.3;
 
-/// Why masters did not accept a key.
+/// Why the masters rejected a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// They accept it for its renewal only.
+    /// The key is accepted only for renewal.
     Expired,
     /// It is not this node's key, or the node was removed.
     Unknown,
@@ -29,18 +30,18 @@ pub(super) struct Situation {
     /// There is a second key that has not been rejected.
     pub(super) has_other_key: bool,
     pub(super) has_token: bool,
-    /// When the key in use is to be renewed.
+    /// When the current key is due for renewal.
     pub(super) renew_at: Timestamp,
     pub(super) now: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The key is good for this long, or nothing can be done about it.
+    /// The key does not need renewal for this long, or no action can help.
     Wait(Duration),
     Renew,
     UseOtherKey,
-    /// Join once more with the token.
+    /// Rejoin with the token.
     Join,
 }
 
@@ -55,7 +56,8 @@ pub(super) fn next_step(situation: &Situation) -> Step {
     }
 }
 
-/// Returns when to renew a key that was accepted now and expires at `expires_at` by the masters' clock. `dice` in 0..1.
+/// Returns when to renew a key that was just accepted and expires at `expires_at` on the masters' clock. `dice` is a
+/// random number in 0..1.
 pub(super) fn renewal_time(expires_at: Timestamp, now: Timestamp, dice: f64) -> Timestamp {
     let left = expires_at.since(now);
     let life = if left.is_zero() { LIFE } else { left.min(LIFE) };
@@ -81,7 +83,7 @@ mod tests {
         for (situation, step) in [
             (calm, Step::Wait(DAY * 15)),
             (Situation { now: at(20), ..calm }, Step::Renew),
-            // Off for a year, and with a clock that is a year behind.
+            // A node that was off for a year, and one whose clock is a year behind.
             (Situation { now: at(385), ..refused(Refusal::Expired) }, Step::Renew),
             (refused(Refusal::Expired), Step::Renew),
             (unknown, Step::UseOtherKey),

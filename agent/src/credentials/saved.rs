@@ -45,11 +45,11 @@ pub(super) struct NodeKey {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Membership {
     pub(super) pin: Digest,
-    /// Pins that the cluster had before its key was replaced. Tokens may still name them.
+    /// The cluster's pins from before key rotations. Tokens may still contain them.
     pub(super) former: Vec<Digest>,
     /// The addresses that were given with the token.
     pub(super) joined: Vec<String>,
-    /// The addresses that the masters named last.
+    /// The addresses that the masters last advertised.
     pub(super) learned: Vec<String>,
 }
 
@@ -66,7 +66,7 @@ impl Saved {
         let saved = Self {
             membership: read(folder, MEMBERSHIP, Membership::parse, may_join)?,
             key: read(folder, KEY, NodeKey::parse, may_join)?,
-            // If only this file is damaged, the other key works.
+            // If only this file is corrupt, the other key still works.
             next: read(folder, NEXT_KEY, NodeKey::parse, true)?,
         };
         match (&saved.membership, &saved.key) {
@@ -103,7 +103,7 @@ pub(super) fn save_next_key(folder: Option<&Path>, key: &NodeKey) -> io::Result<
     folder.map_or(Ok(()), |folder| durable_file::replace_private(folder, NEXT_KEY, key.to_text().as_bytes()))
 }
 
-/// A missing key is no error.
+/// A missing key is not an error.
 pub(super) fn remove_next_key(folder: Option<&Path>) -> io::Result<()> {
     match folder.map(|folder| fs::remove_file(folder.join(NEXT_KEY))) {
         Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -111,7 +111,7 @@ pub(super) fn remove_next_key(folder: Option<&Path>) -> io::Result<()> {
     }
 }
 
-/// Replaces the key by the next one.
+/// Replaces the current key with the next key.
 pub(super) fn replace_key(folder: Option<&Path>) -> io::Result<()> {
     let Some(folder) = folder else { return Ok(()) };
     fs::rename(folder.join(NEXT_KEY), folder.join(KEY))?;
@@ -127,7 +127,7 @@ impl NodeKey {
         Self { key: new_key(), renew_at: None }
     }
 
-    /// PEM, which other programs read, too. They skip the line before it.
+    /// Encodes the key as PEM, so that other tools can read it. They ignore the line before the PEM header.
     fn to_text(&self) -> String {
         let renew_at = self.renew_at.map(|at| format!("renew-at {}\n", at.unix_ms())).unwrap_or_default();
         let text = STANDARD.encode(&self.key);
@@ -153,7 +153,7 @@ impl std::fmt::Debug for NodeKey {
 }
 
 impl Membership {
-    /// Whether this pin identifies the cluster, or did so once.
+    /// Whether this is the cluster's current pin or a previous one.
     pub(super) fn has_pin(&self, pin: Digest) -> bool {
         self.pin == pin || self.former.contains(&pin)
     }

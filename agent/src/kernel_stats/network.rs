@@ -10,7 +10,7 @@ use std::{fs, iter::Sum};
 /// Interfaces of containers and of the bridges between them.
 const VIRTUAL: [&str; 4] = ["veth", "docker", "br-", "virbr"];
 
-/// In one direction, since the interface came up.
+/// Counters for one direction, since the interface came up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Flow {
     pub bytes: u64,
@@ -29,12 +29,12 @@ pub struct Traffic {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
     pub name: String,
-    /// It belongs to a hardware device.
+    /// Whether the interface is backed by a hardware device.
     pub is_physical: bool,
     pub traffic: Traffic,
 }
 
-/// Columns of each direction after the interface's name; only the first four are used.
+/// The number of columns per direction after the interface name. Only the first four are used.
 const COLUMNS: usize = 8;
 
 impl Sum for Traffic {
@@ -52,7 +52,7 @@ impl Sum for Traffic {
     }
 }
 
-/// Of the machine the agent runs on.
+/// Parses the interfaces of the machine that the agent runs on.
 pub fn interfaces(table: &str) -> impl Iterator<Item = Interface> {
     lines(table).map(|(name, traffic)| {
         let is_physical = !VIRTUAL.iter().any(|prefix| name.starts_with(prefix))

@@ -13,7 +13,7 @@ use skein_common::{
 
 use super::page::Page;
 
-/// Upper bounds of the histogram are 2ⁿ µs: from half a millisecond to 33 s.
+/// The histogram's bucket bounds are 2ⁿ µs, from half a millisecond to 33 s.
 const BOUNDS: std::ops::RangeInclusive<u32> = 9..=25;
 
 /// Labels of one series.
@@ -53,7 +53,7 @@ pub fn write(page: &mut Page, ports: &[MeasuredPort]) {
     }
 }
 
-/// Of all ports together.
+/// Writes the file descriptor metrics, which cover all ports.
 pub fn write_descriptors(page: &mut Page, descriptors: MeasuredDescriptors) {
     page.single("skein_balancer_file_descriptors", Some(descriptors.taken));
     page.single("skein_balancer_file_descriptors_limit", Some(descriptors.most));

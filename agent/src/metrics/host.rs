@@ -10,7 +10,7 @@ use crate::{
     usage::host::{DiskCounters, EVENTS, FileSystem, HostCounters, MEMORY},
 };
 
-/// Interfaces of containers, which are reported with the containers.
+/// The name prefix of container interfaces, whose traffic is reported in the container metrics.
 const OF_CONTAINERS: &str = "veth";
 
 pub fn write(page: &mut Page, host: &HostCounters, kernel: &Labels) {
@@ -57,7 +57,7 @@ fn write_pressure(page: &mut Page, host: &HostCounters) {
         |stall: Option<Stall>| stall.map(|stall| stall.waiting.as_secs_f64()),
         |stall: Option<Stall>| stall.map(|stall| stall.stalled.as_secs_f64()),
     );
-    // There is no "stalled" for the machine's processors, because something always runs.
+    // The host has no "stalled" time for the CPU, because something is always running.
     page.single("node_pressure_cpu_waiting_seconds_total", waiting(host.stalls.cpu));
     page.single("node_pressure_memory_waiting_seconds_total", waiting(host.stalls.memory));
     page.single("node_pressure_memory_stalled_seconds_total", stalled(host.stalls.memory));

@@ -6,19 +6,19 @@ use std::fmt::Display;
 
 use skein_common::metric::{Labels, catalogue::AGENTS, exposition::Exposition};
 
-/// The text for a scraper, family by family.
+/// The exposition text, written one metric family at a time.
 #[derive(Debug, Default)]
 pub(super) struct Page(pub(super) Exposition);
 
 impl Page {
-    /// Writes name, kind and help, as in the catalogue.
+    /// Writes the family's name, type and help text from the catalogue.
     pub(super) fn head(&mut self, name: &str) {
         if let Some(metric) = AGENTS.iter().find(|metric| metric.name == name) {
             self.0.family(metric.name, metric.kind, metric.help);
         }
     }
 
-    /// Writes a family with all its samples; nothing if it has none.
+    /// Writes a family with all its samples. A family without samples is omitted.
     pub(super) fn family<'a, V: Display>(
         &mut self,
         name: &str,
@@ -33,7 +33,7 @@ impl Page {
         }
     }
 
-    /// Writes a metric without labels; nothing if its value is not known.
+    /// Writes a metric without labels. An unknown value is omitted.
     pub(super) fn single(&mut self, name: &str, value: Option<impl Display>) {
         let none = Labels::default();
         self.family(name, value.map(|value| (&none, value)));

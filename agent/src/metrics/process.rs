@@ -10,7 +10,7 @@ use skein_common::{
 
 use super::page::Page;
 
-/// Measured when it is requested, because reading these files of the kernel does not block.
+/// Sampled during the scrape, because reading these `/proc` files does not block.
 pub fn write(page: &mut Page, started_at: Timestamp) {
     let usage = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(parse);
     page.single("process_cpu_seconds_total", usage.map(|usage| usage.cpu_seconds));

@@ -1,4 +1,4 @@
-//! Tests that every metric is served, under a name that is in the table.
+//! Tests that the served metrics match the catalogue.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -147,7 +147,7 @@ fn port(instance: InstanceId) -> MeasuredPort {
     }
 }
 
-/// Returns a page with every metric there is.
+/// Returns a page that contains every metric.
 fn page() -> String {
     let container = container(1);
     let balanced = port(container.instance);
@@ -161,7 +161,7 @@ fn page() -> String {
     text
 }
 
-/// Returns the name and the names of the labels of a line without its value.
+/// Splits a series into its metric name and label names.
 fn parts(series: &str) -> (&str, BTreeSet<&str>) {
     let (name, labels) = series.split_once('{').unwrap_or((series, ""));
     (name, labels.split("\",").filter_map(|label| Some(label.split_once('=')?.0)).collect())

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use skein_common::ServiceId;
 use tokio::{sync::watch, time};
 
-/// A container may send a question before the engine has reported its address.
+/// A container may send a query before the engine has reported its address.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 pub(crate) type Addresses = Arc<BTreeMap<IpAddr, ServiceId>>;

@@ -23,17 +23,17 @@ use tokio::{
 use super::wire;
 
 const RESOLVERS: &str = "/etc/resolv.conf";
-/// As many resolvers as the C library asks.
+/// The same limit as in the C library.
 const RESOLVERS_MAX: usize = 3;
 const PORT: u16 = 53;
-/// The time for one resolver. Clients usually wait five seconds.
+/// The timeout per resolver. Clients usually wait five seconds.
 const PATIENCE: Duration = Duration::from_millis(1500);
 const LONGEST: usize = 65_535;
 
 /// Returns the response of one of this machine's resolvers; `None` = none of them responded. If all fail, the first
 /// response is returned.
 pub(super) async fn ask(packet: &[u8], by_tcp: bool, own: Ipv4Addr) -> Option<Vec<u8>> {
-    // Read for each question, because the file is small and networks change.
+    // The file is read for each query, because it is small and the network configuration can change.
     let text = fs::read_to_string(Path::new(RESOLVERS)).await.unwrap_or_default();
     ask_of(&resolvers(&text, own), packet, by_tcp).await
 }
@@ -56,7 +56,7 @@ pub(super) async fn ask_of(resolvers: &[SocketAddr], packet: &[u8], by_tcp: bool
     failure
 }
 
-/// Returns the machine's resolvers. If none is configured, it is the machine itself, as resolv.conf(5) says.
+/// Returns the machine's resolvers. If none is configured, the default is localhost, as resolv.conf(5) specifies.
 fn resolvers(text: &str, own: Ipv4Addr) -> Vec<SocketAddr> {
     let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let named = words.filter_map(|words| match words.as_slice() {
@@ -72,7 +72,7 @@ fn resolvers(text: &str, own: Ipv4Addr) -> Vec<SocketAddr> {
     named
 }
 
-/// A link-local address names its interface, `fe80::1%eth0`.
+/// Parses a resolver address. A link-local address includes its interface, as in `fe80::1%eth0`.
 fn resolver(address: &str) -> Option<SocketAddr> {
     let Some((address, interface)) = address.split_once('%') else {
         return Some(SocketAddr::new(address.parse().ok()?, PORT));

@@ -32,24 +32,24 @@ use super::{
 };
 
 const PORT: u16 = 53;
-/// Forwarded questions without an answer yet; each has a socket.
+/// The maximum number of forwarded queries in flight. Each holds a socket.
 const WAITING_MAX: usize = 256;
 const STREAMS_MAX: usize = 64;
-/// How long a stream may stay open without a question.
+/// The idle timeout of a TCP connection.
 const IDLE: Duration = Duration::from_secs(10);
 const LONGEST: usize = 4096;
 const STREAM_LIMIT: usize = 65_535;
-/// The pause after an accept that failed.
+/// The delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Listens; see the module.
+/// The name server's UDP and TCP listeners.
 pub(super) struct Server {
     udp: Arc<UdpSocket>,
     tcp: TcpListener,
     responder: Arc<Responder>,
 }
 
-/// Everything that answers are made from.
+/// The state needed to answer queries.
 struct Responder {
     own: Ipv4Addr,
     zone: Arc<ArcSwap<Zone>>,
@@ -98,7 +98,7 @@ impl Server {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                // Errors concern earlier answers that could not be delivered.
+                // Errors are ignored, because they refer to earlier responses that could not be delivered.
                 received = self.udp.recv_from(&mut buffer) => if let Ok((length, peer)) = received {
                     let packet = buffer.get(..length).unwrap_or_default();
                     self.take(packet, peer, &tasks, &stop);
@@ -144,7 +144,7 @@ impl Server {
         });
     }
 
-    /// If the buffer is full, the answer is lost, as it might be on the network.
+    /// If the send buffer is full, the response is dropped, as it could be on the network.
     fn send(&self, answer: &[u8], peer: SocketAddr) {
         if !answer.is_empty() {
             let _ = self.udp.try_send_to(answer, peer);
@@ -152,7 +152,7 @@ impl Server {
     }
 }
 
-/// Returns one socket of the last run, or a new one.
+/// Returns a socket inherited from the previous run, or binds a new one.
 fn open(
     sockets: &SocketStore,
     key: SocketKey,
@@ -163,7 +163,7 @@ fn open(
 }
 
 impl Responder {
-    /// Returns the answer if it needs no waiting: the name is ours, and the container that asks is known.
+    /// Returns the response if it is available without waiting: the name is in our zone, and the client is known.
     fn at_once(&self, question: &Question, peer: SocketAddr, limit: usize) -> Option<Vec<u8>> {
         if !is_own(peer.ip(), self.own) {
             self.containers.known(peer.ip())?;
@@ -190,7 +190,7 @@ impl Responder {
         if answer != Answer::NotOurs {
             return question.answered(&answer, self.turn.fetch_add(1, Relaxed), limit);
         }
-        // If a resolver of this machine asks, forwarding the question would send it back to that resolver.
+        // If the query comes from one of this machine's resolvers, forwarding would send it back to that resolver.
         if is_own || !wire::is_near(peer.ip()) {
             return question.refused(ResponseCode::Refused);
         }

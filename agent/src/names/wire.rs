@@ -15,9 +15,9 @@ use hickory_proto::{
 };
 use skein_agent_core::names::{Answer, Fact, Kind};
 
-/// Short, because instances change their addresses; services keep theirs.
+/// Short, because instance addresses change. Service addresses are stable.
 const TTL_SECONDS: u32 = 2;
-/// Header of every packet.
+/// The size of the DNS header.
 const HEADER: usize = 12;
 /// Longer packets could be fragmented (RFC 9715).
 const UDP_MAX: u16 = 1232;
@@ -25,7 +25,7 @@ const UDP_MIN: u16 = 512;
 const TRUNCATED: u8 = 0x02;
 /// An OPT record without options (RFC 6891, 6.1.2).
 const OPT_BYTES: usize = 11;
-/// The size of a record with an address whose name is written elsewhere in the packet.
+/// The size of an address record with a compressed name.
 const SHORTEST_RECORD: usize = 16;
 
 /// A DNS query to answer.
@@ -33,18 +33,18 @@ const SHORTEST_RECORD: usize = 16;
 pub(super) struct Question {
     message: Message,
     query: Query,
-    /// In lower case, without the last dot.
+    /// Lowercase, without the trailing dot.
     pub(super) name: String,
     pub(super) kind: Kind,
 }
 
-/// The kind of a packet.
+/// The result of parsing a packet.
 #[derive(Debug)]
 pub(super) enum Parsed {
     Question(Box<Question>),
     /// Respond with this packet, without looking up a name.
     Refused(Vec<u8>),
-    /// It is not a question.
+    /// The packet is not a query.
     Nothing,
 }
 
@@ -136,7 +136,7 @@ impl Question {
         encode(&reply)
     }
 
-    /// `targets`: the names whose addresses the reply contains beside their ports.
+    /// `targets` holds the SRV targets whose addresses are already in the additional section.
     fn add<'a>(&self, reply: &mut Message, fact: &'a Fact, targets: &mut HashSet<&'a str>) {
         let own = self.query.name().clone();
         match fact {
@@ -183,15 +183,14 @@ fn encode(message: &Message) -> Option<Vec<u8>> {
     message.to_vec().ok()
 }
 
-/// Encodes only whole records, so that the packet is no longer than `limit`. If some are left out, it says that it is
-/// truncated.
+/// Encodes as many whole records as fit into `limit` bytes, and sets the truncation flag if any are omitted.
 fn encode_within(mut message: Message, limit: usize) -> Option<Vec<u8>> {
     let packet = encode(&message)?;
     let is_whole = packet.get(2)? & TRUNCATED == 0 || message.metadata.truncation;
     if packet.len() <= limit && is_whole {
         return Some(packet);
     }
-    // A question with an OPT record gets an answer with one (RFC 6891, 6.1.1), however full the packet is.
+    // The response to a query with an OPT record must have one (RFC 6891, 6.1.1), even if the packet is full.
     let edns = message.edns.take();
     message.authorities.clear();
     message.additionals.clear();
@@ -224,7 +223,7 @@ pub(super) fn is_failure(answer: &[u8]) -> bool {
     }
 }
 
-/// Returns where the question of a packet ends, if it has one that is not compressed.
+/// Returns the end offset of the packet's question, if it has an uncompressed one.
 pub(super) fn question_end(packet: &[u8]) -> Option<usize> {
     let mut at = HEADER;
     loop {
@@ -251,7 +250,7 @@ pub(super) fn is_answer(question: &[u8], answer: &[u8]) -> bool {
     is_its && asked.eq_ignore_ascii_case(answered)
 }
 
-/// Whether questions from this address may be forwarded to other servers. Those from the Internet are not.
+/// Whether queries from this address may be forwarded. Queries from the Internet never are.
 pub(super) const fn is_near(source: IpAddr) -> bool {
     match source {
         IpAddr::V4(address) => address.is_private() || address.is_link_local() || address.is_loopback(),
@@ -320,7 +319,7 @@ mod tests {
         assert_eq!(question.udp_limit(), 1232);
         let reply = question.answered(&answer, 3, question.udp_limit()).unwrap();
         let reply = Message::from_vec(&reply).unwrap();
-        // 12 bytes of header, 15 of the question, 11 of the OPT record, 16 of each address.
+        // 12 bytes for the header, 15 for the question, 11 for the OPT record and 16 per address.
         assert!(reply.metadata.truncation && reply.edns.is_some() && reply.queries.len() == 1);
         assert_eq!(reply.answers.len(), (1232 - 12 - 15 - 11) / 16);
         let whole = question.answered(&answer, 3, 65_535).unwrap();
@@ -422,7 +421,7 @@ mod tests {
         let mut other = packet("example.net.", RecordType::A, None);
         other[2] |= 0x80;
         assert!(!is_answer(&asked, &other));
-        // A server that could not read the question.
+        // A server that could not parse the question.
         let mut header = answer[..HEADER].to_vec();
         (header[3], header[5]) = (1, 0);
         assert!(is_answer(&asked, &header));
@@ -444,7 +443,7 @@ mod tests {
     #[test]
     fn whatever_comes_gets_an_answer_or_nothing() {
         let looped = {
-            // A name that points at itself (compression), and one that points behind the packet.
+            // A compression pointer to itself, and one past the end of the packet.
             let mut packet = packet("web.", RecordType::A, None);
             packet.truncate(HEADER);
             [

@@ -10,9 +10,9 @@ use tokio::{
     time,
 };
 
-/// How much of a response is read, including its head.
+/// The maximum number of response bytes to read, including the headers.
 const MOST_BYTES: usize = 16 * 1024;
-/// How long to read on after the status, so that the server can finish and a failure can name its reason.
+/// How long to keep reading after the status line, so that the server can finish and a failure can include its reason.
 const BODY_LIMIT: Duration = Duration::from_millis(100);
 
 /// A status from 200 to 399 means healthy. Anything else is an error with the reason.
@@ -64,7 +64,7 @@ fn status(answer: &[u8]) -> Option<u16> {
     words.next()?.parse().ok()
 }
 
-/// The first line of the body.
+/// Returns the first line of the body, as a suffix for an error message.
 fn said(answer: &[u8]) -> String {
     let text = String::from_utf8_lossy(answer);
     let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);

@@ -23,7 +23,7 @@ use crate::{
     runtime::{ExecEnd, Owner, fake::FakeRuntime},
 };
 
-/// Every answer arrives within this time, even on a busy machine.
+/// Every response arrives within this time, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
@@ -68,7 +68,7 @@ async fn ask_within(timeout: Duration, test: ProbeTest, target: Option<SocketAdd
     prober.run(run).await.outcome
 }
 
-/// Reads the request on every connection, and sends this answer.
+/// Starts a server that reads the request on each connection and sends this response.
 async fn server(answer: &'static str) -> (SocketAddr, tokio::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -78,9 +78,9 @@ use super::{
 
 /// Concurrent calls to the engine while listing.
 const INSPECTS_AT_ONCE: usize = 8;
-/// How long to wait for the agent's name server, which tries to listen every second.
+/// How long to wait for the agent's name server, which retries binding its socket every second.
 const NAMES_WITHIN: Duration = Duration::from_secs(2);
-/// The engine notices the end of a container a little after that of its output.
+/// The engine records a container's exit shortly after its output closes.
 const ENDED_WITHIN: Duration = Duration::from_secs(1);
 /// How often to check whether another removal of the same container has finished.
 const REMOVAL_POLL: Duration = Duration::from_millis(100);
@@ -91,17 +91,16 @@ pub struct DockerRuntime {
     connection: Connection,
     devices: Arc<DevicePaths>,
     logins: Logins,
-    /// The address or name at which others reach the node.
+    /// The node's advertised address or hostname.
     address: Arc<str>,
-    /// The address that it led to at the last list; `None` = not known.
+    /// What `address` resolved to when containers were last listed; `None` = unknown.
     reached_at: watch::Sender<Option<Ipv4Addr>>,
     ends: Ends,
     default_log: KnownDefault,
     pulls: Progress,
     paused: Paused,
     resolver: watch::Sender<Resolver>,
-    /// Control groups are read one after the other, because it takes microseconds and every further thread would keep
-    /// memory.
+    /// Serializes cgroup reads. Each takes microseconds, and every additional thread would retain memory.
     reading: Arc<Mutex<()>>,
 }
 
@@ -153,7 +152,7 @@ impl DockerRuntime {
         Self { address: address.into(), ..self }
     }
 
-    /// Returns the address of the agent's name server, unless it is not wanted or does not listen in time.
+    /// Returns the address of the agent's name server; `None` if it is disabled or does not start listening in time.
     async fn name_server(&self) -> Option<Ipv4Addr> {
         let mut resolver = self.resolver.subscribe();
         let known = resolver.wait_for(|resolver| *resolver != Resolver::Expected);
@@ -180,8 +179,8 @@ impl DockerRuntime {
         }
     }
 
-    /// A name can resolve to several addresses of this machine, and to a different one each time. A container whose
-    /// ports are bound to any of them stays.
+    /// A hostname can resolve to a different local address each time. A container whose ports are bound to any local
+    /// address is therefore kept.
     fn may_be_reached_otherwise(&self, container: &ContainerInspectResponse) -> bool {
         let is_name = self.address.parse::<Ipv4Addr>().is_err();
         is_name && view::open_at(container).any(|address| is_here(&address))
@@ -201,7 +200,7 @@ impl DockerRuntime {
             .await
     }
 
-    /// The name is taken, by an earlier run of this very step or by a foreign container.
+    /// Handles a name conflict, caused either by an earlier attempt of the same step or by a foreign container.
     async fn adopt(
         &self,
         owner: Owner,
@@ -221,7 +220,7 @@ impl DockerRuntime {
         }
     }
 
-    /// Another removal of the container is in progress; waits until it is done.
+    /// Waits for a removal of the container that is already in progress.
     async fn removed(&self, id: &str) -> Result<(), RuntimeError> {
         let deadline = Instant::now() + self.connection.limits.change;
         while self.inspect_raw(id).await?.is_some() {
@@ -266,7 +265,7 @@ impl ContainerRuntime for DockerRuntime {
         Ok(each_once.into_values().collect())
     }
 
-    /// Makes one call for the list and one for each container, because the list lacks exit codes and times.
+    /// Lists the containers and then inspects each one, because the list lacks exit codes and timestamps.
     async fn list(&self, owner: Owner, only: Option<InstanceId>) -> Result<Vec<ContainerView>, RuntimeError> {
         let options = ListContainersOptions {
             all: true,
@@ -347,7 +346,7 @@ impl ContainerRuntime for DockerRuntime {
         let mut body = body::body(owner, config, &self.devices, self.name_server().await);
         body.image = Some(chosen.reference);
         doors.open(config.ports.iter().chain(&exposed), &mut body);
-        // Boxed, because the body of a container is large.
+        // Boxed, because the request body makes the future large.
         let answer = Box::pin(self.make(&options, body, config.container.logging.as_ref())).await;
         match answer {
             Ok(created) => Ok(created.id),
@@ -356,7 +355,7 @@ impl ContainerRuntime for DockerRuntime {
         }
     }
 
-    /// If a start is rejected, the container is removed, because it would keep its name for nothing.
+    /// If the start is rejected, the container is removed to release its name.
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
         let limit = self.connection.limits.start;
         let answer =
@@ -495,7 +494,7 @@ impl ContainerRuntime for DockerRuntime {
     }
 }
 
-/// The generation may differ, because a change that needs no new container does not update its label.
+/// The generation is ignored, because an in-place update does not change the container's label.
 fn is_same_step(container: &ContainerView, config: &ContainerConfig) -> bool {
     (container.identity.instance, container.identity.attempt)
         == (config.identity.instance, config.identity.attempt)

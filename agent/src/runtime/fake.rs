@@ -35,7 +35,7 @@ use super::{
 };
 use crate::clock::Clock;
 
-/// How many events a slow listener may be behind before it has to list again.
+/// How many events a slow subscriber may lag behind before it has to list containers again.
 const EVENTS: usize = 64;
 /// The exit code after SIGTERM.
 const TERMINATED: i64 = 143;
@@ -101,7 +101,7 @@ struct Shared {
     engine: Mutex<Engine>,
     execs: Execs,
     events: broadcast::Sender<(Owner, RuntimeEvent)>,
-    /// Changes with every change of the engine, so that tests can wait for a condition.
+    /// Incremented on every engine change, so that tests can wait for a condition.
     changes: watch::Sender<u64>,
 }
 
@@ -155,7 +155,7 @@ impl FakeRuntime {
         self.engine().missing_images.insert(image.to_owned());
     }
 
-    /// From now on the image exposes this port.
+    /// Makes the image expose this port.
     pub fn expose(&self, image: &str, port: u16) {
         self.engine().exposed.insert(image.to_owned(), port);
     }
@@ -171,13 +171,13 @@ impl FakeRuntime {
         self.engine().containers().map(|container| container.view.clone()).collect()
     }
 
-    /// Containers that run, of every owner.
+    /// Returns the number of running containers across all owners.
     #[must_use]
     pub fn running(&self) -> usize {
         self.engine().running
     }
 
-    /// Changes whenever anything has changed; for `wait_for`.
+    /// Returns a receiver that is notified of every change, for use with `wait_for`.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.shared.changes.subscribe()
@@ -189,7 +189,7 @@ impl FakeRuntime {
         id.is_some_and(|id| self.end(&id, exit_code, ""))
     }
 
-    /// The machine, or the engine with all its containers, is shut down and started again.
+    /// Simulates a restart of the machine, or of the engine with all its containers.
     pub fn reboot(&self) {
         for container in self.containers() {
             self.finish(&container.id, TERMINATED, "", Some(Interruption::Shutdown));
@@ -206,7 +206,7 @@ impl FakeRuntime {
         })
     }
 
-    /// Removes all containers of an instance, as a person could do behind the agent's back.
+    /// Removes all containers of an instance, as an operator could without the agent's knowledge.
     pub fn vanish(&self, instance: InstanceId) {
         let ids: Vec<String> =
             self.containers().into_iter().filter(|c| c.identity.instance == instance).map(|c| c.id).collect();
@@ -215,7 +215,7 @@ impl FakeRuntime {
         }
     }
 
-    /// An instance's running container writes a line.
+    /// Appends a line to the log of an instance's running container.
     pub fn say(&self, instance: InstanceId, line: &str) -> bool {
         let Some(id) = self.engine().running_container(instance) else { return false };
         let line = LogLine { stderr: false, at: self.now(), line: line.to_owned().into() };
@@ -226,13 +226,13 @@ impl FakeRuntime {
         said
     }
 
-    /// Commands that run in containers, of every owner.
+    /// Returns the number of running commands across all owners.
     #[must_use]
     pub fn commands(&self) -> usize {
         self.shared.execs.running()
     }
 
-    /// Ends when this container does not run.
+    /// Waits until this container is no longer running.
     async fn container_ended(&self, id: &str) {
         let mut changes = self.changes();
         let runs = || self.engine().get_mut(id).is_some_and(|one| one.view.status.is_running());
@@ -284,7 +284,7 @@ impl FakeRuntime {
         })
     }
 
-    /// Every call begins here.
+    /// Counts a call and applies the injected latency and faults. Every engine call starts with this.
     async fn call(
         &self,
         latency: impl Fn(&Latency) -> Duration,
@@ -309,7 +309,7 @@ impl FakeRuntime {
 
     fn exit_later(&self, id: &str, after: Duration, exit_code: i64) {
         let (shared, id) = (Arc::downgrade(&self.shared), id.to_owned());
-        // Stands for the process in the container: it ends when it ends, or with the engine.
+        // Simulates the container's process, which exits after the delay unless the engine has been dropped.
         tokio::spawn(async move {
             time::sleep(after).await;
             if let Some(shared) = shared.upgrade() {
@@ -531,7 +531,7 @@ impl ContainerRuntime for FakeRuntime {
         }
     }
 
-    /// Port 1 refuses connections, and every other port and path returns what it gets.
+    /// Port 1 refuses connections. Every other port and path echoes its input.
     async fn connect(&self, id: &str, to: &StreamTarget) -> Result<ContainerStream, RuntimeError> {
         if *to == StreamTarget::Port(1) {
             return Err(RuntimeError::Failed("port 1 of the container: connection refused".to_owned()));

@@ -20,9 +20,9 @@ pub struct VolumeView {
     pub created_at: Option<Timestamp>,
     /// What is mounted on the directory while a container uses the volume; `None` = the content is always there.
     pub mounts: Option<String>,
-    /// The agent that created it, or had it created for a container.
+    /// The agent that created the volume, directly or for a container.
     pub owner: Option<Owner>,
-    /// The volume whose earlier content it has.
+    /// The volume whose previous content this one holds.
     pub moved_from: Option<String>,
     pub users: Vec<VolumeUser>,
 }
@@ -31,19 +31,20 @@ pub struct VolumeView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeUser {
     pub container: String,
-    /// `None` = it is not the owner's.
+    /// `None` = the container does not belong to the owner.
     pub instance: Option<Identity>,
     /// Also true for a paused container.
     pub is_running: bool,
 }
 
-/// Volumes of a container engine, and containers that stand still while a volume is copied.
+/// Manages an engine's volumes, and pauses containers while a volume is copied.
 #[async_trait]
 pub trait VolumeRuntime: Send + Sync + 'static {
     /// Returns all volumes, with their users.
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError>;
 
-    /// Creates an empty volume of `owner`, which may take the earlier content of another one. Returns its folder.
+    /// Creates an empty volume for `owner`, and returns its directory. `moved_from` is the volume whose previous
+    /// content it will hold.
     async fn create_volume(
         &self,
         owner: Owner,
@@ -57,7 +58,7 @@ pub trait VolumeRuntime: Send + Sync + 'static {
     /// Freezes all processes of a container.
     async fn pause(&self, container: &str) -> Result<(), RuntimeError>;
 
-    /// Lets the processes continue. A container that is not paused, or is gone, is no error.
+    /// Resumes the processes. It is not an error if the container is not paused or no longer exists.
     async fn unpause(&self, container: &str) -> Result<(), RuntimeError>;
 
     /// Whether the container was paused through this runtime. A paused container does not respond to probes.

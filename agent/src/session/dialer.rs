@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
-/// After a session has ended: short, but not the same for all agents.
+/// The maximum delay after a session closes: short, but jittered so that agents spread out.
 const FIRST: Duration = Duration::from_millis(100);
 const BASE: Duration = Duration::from_millis(100);
-/// The longest wait while no master answers.
+/// The maximum backoff while no master responds.
 const LONGEST: Duration = Duration::from_secs(5);
-/// The longest wait while masters answer and have no leader: an election takes about a second.
+/// The maximum backoff while masters respond but have no leader. An election takes about a second.
 const LONGEST_ELECTION: Duration = Duration::from_secs(1);
-/// Redirects to follow in a row, because masters may redirect to each other in a circle.
+/// The maximum number of consecutive redirects to follow, because masters may redirect to each other in a loop.
 const REDIRECTS: u32 = 3;
-/// How many addresses are learnt from masters.
+/// The maximum number of addresses learned from masters.
 const MAX_LEARNED: usize = 64;
 
 #[derive(Debug, Clone)]
@@ -26,16 +26,16 @@ pub(crate) struct Dialer {
     hint: Option<String>,
     /// Position of the next address.
     next: usize,
-    /// Masters tried since the last Welcome, without redirects.
+    /// The number of connection attempts since the last Welcome, excluding redirects.
     dialled: u32,
     redirects: u32,
-    /// A master answered in this round.
+    /// A master responded in this round.
     answered: bool,
-    /// A session has just ended, and with it perhaps those of all agents.
+    /// A session has just closed, possibly along with the sessions of all other agents.
     first: bool,
 }
 
-/// What to do next.
+/// The next connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Dial {
     pub(crate) address: String,
@@ -43,7 +43,7 @@ pub(crate) struct Dial {
 }
 
 impl Dialer {
-    /// `dice` in 0..1 chooses which master the agent tries first.
+    /// `dice` is a random number in 0..1 that chooses which master to try first.
     pub(crate) fn new(configured: Vec<String>, dice: f64) -> Self {
         let next = scale(configured.len(), dice);
         Self {
@@ -58,7 +58,7 @@ impl Dialer {
         }
     }
 
-    /// `dice` in 0..1.
+    /// `dice` is a random number in 0..1 for the jitter.
     pub(crate) fn next(&mut self, dice: f64) -> Dial {
         if let Some(address) = self.hint.take() {
             let wait = if std::mem::take(&mut self.first) { FIRST } else { Duration::ZERO };
@@ -113,7 +113,7 @@ impl Dialer {
         self.first = true;
     }
 
-    /// Replaces the addresses that are not configured.
+    /// Replaces the learned addresses.
     pub(crate) fn learn(&mut self, mut masters: Vec<String>) {
         if masters.is_empty() {
             return;

@@ -11,14 +11,14 @@ use skein_common::{
     instance::{InstanceReport, News},
 };
 
-/// Reports in one message: some 200 bytes each.
+/// The maximum number of reports per message, at about 200 bytes each.
 const MAX_REPORTS: usize = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct SentReports(OrdMap<InstanceId, News>);
 
 impl SentReports {
-    /// Returns everything, for the Hello.
+    /// Returns reports for all instances, for the Hello.
     pub(super) fn everything(news: &OrdMap<InstanceId, News>) -> (Self, Vec<InstanceReport>) {
         let reports = news.iter().map(|(instance, news)| report(*instance, news.clone()));
         (Self(news.clone()), reports.collect())

@@ -38,20 +38,20 @@ use crate::{
     worker::{JoinError, WorkerHandle},
 };
 
-/// From the Hello to the Welcome. The leader may have to record the node first.
+/// The timeout from the Hello to the Welcome. The leader may have to register the node first.
 const WELCOME_LIMIT: Duration = Duration::from_secs(5);
 /// Messages that the transport has not accepted yet.
 const OUTBOX: usize = 4;
-/// Heartbeats that may be missed.
+/// The number of heartbeats that may be missed before the stream is closed.
 const MISSED: u32 = 3;
-/// The intervals that a master may request. Others are replaced by the nearest of these.
+/// The heartbeat interval that a master requests is clamped to this range.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
-/// The shortest time between heartbeats that are sent early, however many services get their first request.
+/// The minimum time between early heartbeats, regardless of how many services receive their first request.
 const EARLY_EVERY: Duration = Duration::from_millis(250);
 
-/// Agents send a new leader the measurements of the last minutes within this many heartbeats. It is much data, and all
-/// agents send it at the same time.
+/// Agents spread sending their usage history to a new leader over this many heartbeats, because it is large and all
+/// agents have to send it.
 const PAST_WITHIN: f64 = 4.0;
 
 /// Why a stream closed.
@@ -91,10 +91,10 @@ pub(crate) struct Welcome {
     pub(crate) term: u64,
     pub(crate) interval: Duration,
     pub(crate) masters: Vec<String>,
-    /// Nodes that the cluster has removed and whose containers this node's engine holds.
+    /// Removed nodes that still have containers on this node's engine.
     pub(crate) removed: Vec<NodeId>,
     pub(crate) cluster: ClusterId,
-    /// With it a node of a cluster that is being secured gets a key of its own; empty = it needs none.
+    /// A token with which the node registers its own key while the cluster migrates to TLS; empty = not needed.
     pub(crate) join_token: String,
     /// The masters were restored from a backup and want to know what this agent is running.
     pub(crate) wants_assignments: bool,
@@ -106,9 +106,9 @@ pub(crate) struct Parts {
     /// Whether the container engine is responsive.
     pub(crate) engine: watch::Receiver<bool>,
     pub(crate) usage: watch::Receiver<UsageReport>,
-    /// The term of the last leader that received the measurements of the last minutes.
+    /// The term of the last leader that received the usage history.
     pub(crate) heard: Option<u64>,
-    /// How often to measure.
+    /// The sampling intervals.
     pub(crate) monitoring: watch::Sender<Arc<Monitoring>>,
     pub(crate) logs: LogPusher,
     pub(crate) exec: ExecServer,
@@ -143,20 +143,20 @@ pub(crate) struct Stream<'a> {
     /// There was more to report than fits into one message.
     more: bool,
     beat_due: bool,
-    /// The measurements from before this leader must be sent now.
+    /// The usage history is due to be sent to this leader.
     past_due: bool,
-    /// A request for all assignments that is not answered yet.
+    /// The reason for a resync request that has not been sent yet.
     resync: Option<String>,
-    /// The agent's own assignments, in parts that are not sent yet.
+    /// The unsent parts of the agent's own assignments.
     assigned: VecDeque<v1::AssignmentSet>,
-    /// Large sets come in parts.
+    /// Reassembles large sets, which arrive in parts.
     sets: Joiner<v1::AssignmentSet>,
     endpoints: Joiner<v1::EndpointsUpdate>,
     /// The endpoints that the balancer uses.
     applied: Option<watch::Receiver<AppliedEndpoints>>,
 }
 
-/// Sends the Hello, which reports everything that the node holds.
+/// Opens a stream and sends the Hello, which reports all instances on the node.
 pub(crate) async fn open<'a>(
     channel: Channel,
     master: &'a Master,
@@ -194,7 +194,7 @@ pub(crate) async fn open<'a>(
         None => None,
     };
     let assigned = if welcome.wants_assignments { own_assignments(&parts.worker).await } else { Vec::new() };
-    // This leader has not received the last measurement.
+    // This leader has not received the latest sample.
     parts.usage.mark_changed();
     Ok(Stream {
         parts,
@@ -238,7 +238,7 @@ fn read_welcome(wire: v1::Welcome, cluster: ClusterId) -> Result<Welcome, Invali
         masters: wire.masters,
         join_token: wire.join_token,
         wants_assignments: wire.wants_assignments,
-        // An id that cannot be read belongs to no removed node.
+        // An invalid id cannot belong to a removed node, so it is skipped.
         removed: wire.removed_node_ids.iter().filter_map(|id| id.parse().ok()).collect(),
         cluster,
     })
@@ -248,9 +248,9 @@ fn invalid(field: &'static str, reason: impl ToString) -> InvalidMessage {
     InvalidMessage::Invalid { field, reason: reason.to_string() }
 }
 
-/// Before the Welcome, a status is the master's answer. tonic also reports a lost connection as a status.
+/// Classifies a status received before the Welcome: either the master's response or, in tonic, a lost connection.
 fn refused(status: Status) -> End {
-    // A status that a master sent has no source. One with a source was created here, because a connection broke.
+    // A status sent by a master has no source. One with a source was created locally for a broken connection.
     let is_ours = std::error::Error::source(&status).is_some();
     if is_ours || status.code() == tonic::Code::Unavailable {
         End::Broken(status)
@@ -274,7 +274,7 @@ impl Stream<'_> {
         let silence = time::sleep(patience);
         tokio::pin!(silence);
         let meter = self.parts.balancer.as_ref().map(|balancer| Arc::clone(balancer.meter()));
-        // Requests that were already waiting under the last leader are news to this one.
+        // The new leader does not know about requests that were already waiting.
         self.beat_due = meter.as_ref().is_some_and(|meter| meter.is_waited_for());
         let demand = meter.as_ref().map(|meter| meter.demand().as_ref());
         let mut next_early = Instant::now();
@@ -327,7 +327,7 @@ impl Stream<'_> {
         has_message || self.more || urgent != self.told_urgent || is_due
     }
 
-    /// Returns the next message. Reports come first, so that heartbeats carry only figures.
+    /// Returns the next message. Reports come first, so that heartbeats carry only metrics.
     fn next_message(&mut self) -> Option<session_request::Message> {
         if let Some(message) = self.endpoints_applied() {
             return Some(message);
@@ -357,7 +357,7 @@ impl Stream<'_> {
         None
     }
 
-    /// Returns the measurements of the last minutes, once for each leader.
+    /// Returns the usage history, once per leader.
     fn history(&mut self) -> Option<v1::UsageHistory> {
         self.parts.heard = Some(self.welcome.term);
         let usage = self.parts.usage.borrow();
@@ -433,7 +433,7 @@ impl Stream<'_> {
         }
     }
 
-    /// A leader has only one term. Another term means that messages were mixed up.
+    /// A leader's term never changes during a session. A different term means that messages were mixed up.
     fn check_term(&self, sent: u64) -> Result<(), End> {
         let term = self.welcome.term;
         if sent == term { Ok(()) } else { Err(End::OtherTerm { term, sent }) }
@@ -467,15 +467,15 @@ impl Stream<'_> {
     }
 }
 
-/// Returns when a service without instances gets a request, but not before this time.
+/// Waits until a service without instances receives a request, but at least until `not_before`.
 async fn demanded(demand: Option<&Notify>, not_before: Instant) {
     let Some(demand) = demand else { return std::future::pending().await };
     time::sleep_until(not_before).await;
     demand.notified().await;
 }
 
-/// Returns when the balancer uses other endpoints; never without a balancer. A change that was seen is reported before
-/// the next one is waited for (`has_something`).
+/// Waits until the balancer's endpoints change, or forever without a balancer. Each change is reported before waiting
+/// for the next (see `has_something`).
 async fn changed(applied: &mut Option<watch::Receiver<AppliedEndpoints>>) {
     let seen = match applied {
         Some(applied) => applied.changed().await,
@@ -498,7 +498,7 @@ mod tests {
         demanded(Some(&demand), began).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
         let next = began + EARLY_EVERY;
-        // A cancelled wait loses no signal.
+        // Canceling the wait does not lose the notification.
         demand.notify_one();
         assert!(time::timeout(EARLY_EVERY / 2, demanded(Some(&demand), next)).await.is_err());
         demand.notify_one();

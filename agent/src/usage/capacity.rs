@@ -8,7 +8,7 @@ use sysinfo::{CpuRefreshKind, MemoryRefreshKind, System};
 
 const CPU_MILLIS_PER_CORE: u64 = 1000;
 
-/// CPU and memory of the machine (zero on a system unknown to sysinfo), and what kind it is.
+/// Returns the machine's CPU and memory (zero on a system that sysinfo does not support), and its platform.
 #[must_use]
 pub fn capacity() -> (Resources, Platform) {
     let resources = System::new().map(|mut system| {
@@ -23,8 +23,8 @@ pub fn capacity() -> (Resources, Platform) {
     (resources.unwrap_or_default(), platform)
 }
 
-/// Returns how many processes and threads there may be at a time, by the kernel's range of ids and by a limit on all
-/// processes; 0 = not known.
+/// Returns the maximum number of processes and threads: the lower of the kernel's pid range and the root cgroup's
+/// limit; 0 = unknown.
 #[must_use]
 pub fn pids() -> u64 {
     let files = ["/proc/sys/kernel/pid_max", "/sys/fs/cgroup/pids.max", "/sys/fs/cgroup/pids/pids.max"];
@@ -32,7 +32,7 @@ pub fn pids() -> u64 {
     fewest(known)
 }
 
-/// "max" is no limit.
+/// Returns the lowest limit. "max" means unlimited.
 fn fewest(limits: impl Iterator<Item = String>) -> u64 {
     limits.filter_map(|text| text.trim().parse::<u64>().ok()).min().unwrap_or(0)
 }
@@ -41,7 +41,7 @@ fn cpu_millis(system: &System) -> u64 {
     u64::try_from(system.cpus().len()).unwrap_or(1).max(1) * CPU_MILLIS_PER_CORE
 }
 
-/// Docker uses Go's names of architectures.
+/// Docker uses Go's architecture names.
 fn docker_arch(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",

@@ -12,12 +12,12 @@ use skein_common::usage::{HostUsage, InstanceUsage};
 
 /// Leaders record every 15 s.
 const APART: Duration = Duration::from_secs(14);
-/// As long as leaders keep figures of single instances.
+/// As long as leaders retain per-instance metrics.
 const KEEP: Duration = Duration::from_mins(15);
-/// Of instances, in all moments: some 150 bytes each.
+/// The maximum number of instance samples in the whole history, at about 150 bytes each.
 const SAMPLES: usize = 4_096;
 
-/// The usage at one time.
+/// The usage at one point in time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Moment {
     pub host: HostUsage,

@@ -63,15 +63,15 @@ pub struct HostCounters {
     pub file_systems: Vec<FileSystem>,
 }
 
-/// How many processes ran or wanted to, over one, five and fifteen minutes.
+/// The load averages over one, five and fifteen minutes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Load {
     pub averages: [f64; 3],
-    /// Processes and threads there are.
+    /// The total number of processes and threads.
     pub threads: u64,
 }
 
-/// Keeps what rates need from one sample to the next.
+/// Samples the host, keeping the previous sample to compute rates.
 #[derive(Debug)]
 pub struct HostSampler {
     /// `/proc`, except in tests.
@@ -96,7 +96,7 @@ impl HostSampler {
         sampler
     }
 
-    /// Returns averages since the previous sample, and the counters they were computed from. Blocks for some 0.3 ms.
+    /// Returns averages since the previous sample, and the counters they were computed from. Blocks for about 0.3 ms.
     pub fn sample(&mut self, at: Timestamp) -> (HostUsage, HostCounters) {
         let (now, counters) = (Instant::now(), self.read(at));
         let (before_at, before) = std::mem::replace(&mut self.before, (now, counters.clone()));
@@ -128,7 +128,7 @@ impl HostSampler {
     }
 }
 
-/// Computes everything except the usage of the disk.
+/// Computes everything except disk space usage.
 fn usage(before: &HostCounters, now: &HostCounters, passed: Duration) -> HostUsage {
     let cpu_total_millis = now.stat.processors.len() as u64 * CPU_MILLIS_PER_CORE;
     let [total, free, available, ..] = now.memory.map(Option::unwrap_or_default);
@@ -153,15 +153,15 @@ fn usage(before: &HostCounters, now: &HostCounters, passed: Duration) -> HostUsa
     }
 }
 
-/// Of the interfaces with hardware behind them; where there are none (the agent itself runs in
-/// a container), of all but loopback.
+/// Sums the traffic of physical interfaces. If there are none (the agent itself runs in a container), sums all
+/// interfaces except loopback.
 fn outside(interfaces: &[Interface]) -> Traffic {
     let is_any_physical = interfaces.iter().any(|one| one.is_physical);
     let counts = |one: &&Interface| if is_any_physical { one.is_physical } else { one.name != "lo" };
     interfaces.iter().filter(counts).map(|one| one.traffic).sum()
 }
 
-/// `0.20 0.18 0.12 1/80 11206`: averages, then how many run of how many there are.
+/// Parses `0.20 0.18 0.12 1/80 11206`: the load averages, then runnable and total threads.
 fn load(text: &str) -> Option<Load> {
     let mut words = text.split_ascii_whitespace();
     let mut average = || words.next()?.parse().ok();

@@ -11,11 +11,11 @@ use std::{
 use skein_common::monitoring::Sampling;
 use tokio::time::Instant;
 
-/// Each interval is up to this fraction shorter or longer, so that agents do not measure in lockstep.
+/// Each interval varies by up to this fraction, so that agents do not sample in lockstep.
 const JITTER: f64 = 0.1;
-/// A random wait is never longer, because the autoscaler forgets a sample after 45 s.
+/// The maximum random wait, because the autoscaler discards a sample after 45 s.
 const LONGEST: Duration = Duration::from_secs(40);
-/// Over less time a rate is meaningless.
+/// A rate over a shorter time is meaningless.
 const SHORTEST: Duration = Duration::from_millis(100);
 
 /// The next round of each interval.
@@ -31,7 +31,7 @@ impl Rounds {
         }
     }
 
-    /// `None` while there are none.
+    /// Returns when the next round is due; `None` if there are no intervals.
     pub fn next(&self) -> Option<Instant> {
         self.0.values().min().copied()
     }
@@ -40,7 +40,7 @@ impl Rounds {
         self.0.iter().filter(|(_, at)| **at <= now).map(|(interval, _)| *interval).collect()
     }
 
-    /// These intervals were measured now. The next time depends on `dice` in 0..1.
+    /// Records that the rounds in `due` have run, and schedules the next ones. `dice` is a random number in 0..1.
     pub fn done(&mut self, due: &BTreeSet<Duration>, now: Instant, sampling: Sampling, dice: f64) {
         for (interval, at) in self.0.iter_mut().filter(|(interval, _)| due.contains(interval)) {
             *at = now + wait(*interval, sampling, dice);
@@ -51,7 +51,7 @@ impl Rounds {
 fn wait(interval: Duration, sampling: Sampling, dice: f64) -> Duration {
     match sampling {
         Sampling::Periodic => interval.mul_f64(1.0 - JITTER + 2.0 * JITTER * dice),
-        // Between arrivals of a Poisson process waits are exponential.
+        // The inter-arrival times of a Poisson process are exponentially distributed.
         Sampling::Random => {
             let wait = uncut_mean(interval.as_secs_f64()) * -(1.0 - dice).ln();
             Duration::from_secs_f64(wait.clamp(SHORTEST.as_secs_f64(), LONGEST.as_secs_f64()))
@@ -59,7 +59,8 @@ fn wait(interval: Duration, sampling: Sampling, dice: f64) -> Duration {
     }
 }
 
-/// The mean of exponential waits that is `mean` when they are cut at [`LONGEST`]: mean = uncut · (1 − e^(−longest/uncut)).
+/// Returns the mean of an exponential distribution that averages `mean` once it is capped at [`LONGEST`]: mean = uncut
+/// · (1 − e^(−longest/uncut)).
 fn uncut_mean(mean: f64) -> f64 {
     let longest = LONGEST.as_secs_f64();
     (0..64).fold(mean, |uncut, _| mean / (1.0 - (-longest / uncut).exp()))

@@ -33,7 +33,7 @@ pub(super) async fn back_up(
     }
     let volumes = folders(node, &volumes).await?;
     let work = Work::BackUp { replica, volumes };
-    // What keeps the content consistent begins before the first file is read.
+    // The consistency mechanism starts before the first file is read.
     let (mut input, mut output) = match consistency {
         None | Some(Consistency::Dump(_)) => {
             let (input, mut output) = process::start(&node.program, repository, work).await?;
@@ -63,12 +63,12 @@ pub(super) async fn back_up(
             (input, output)
         }
     };
-    // If this fails, the process has ended, and its output tells why.
+    // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
 }
 
-/// Returns when all volumes have been read.
+/// Waits until all volumes have been read.
 pub(super) async fn copied(output: &mut Output, progress: &watch::Sender<Progress>) -> Result<(), String> {
     while !matches!(output.next(progress).await?, Event::Copied) {}
     Ok(())
@@ -86,7 +86,7 @@ async fn save_output(
     let feed = async {
         while let Some(part) = program.next().await? {
             if input.data(&part).await.is_err() {
-                // The process has ended, and its output tells why.
+                // The process has exited, and its output contains the reason.
                 std::future::pending::<()>().await;
             }
         }
@@ -112,7 +112,7 @@ pub(super) async fn folders(node: &Node, names: &[String]) -> Result<Vec<VolumeF
     names.iter().map(find).collect()
 }
 
-/// An empty folder must not replace the last good backup.
+/// Rejects a volume whose content is unavailable, because an empty directory must not replace the last good backup.
 fn check_content(volume: &VolumeView) -> Result<(), String> {
     let VolumeView { name, folder, mounts, .. } = volume;
     if !folder.is_dir() {

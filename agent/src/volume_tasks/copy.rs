@@ -28,14 +28,14 @@ use super::{
 use crate::runtime::{ContainerRuntime, VolumeUser, VolumeView};
 
 const UNFINISHED: &str = "copying";
-/// The folder in [`UNFINISHED`] that becomes the content of the volume.
+/// The subdirectory of [`UNFINISHED`] that becomes the volume's content.
 const CONTENT: &str = "content";
 
 /// A volume that is being created.
 #[derive(Debug, Clone)]
 struct NewVolume {
     name: String,
-    /// The folder that containers see. It is empty until the copy is complete.
+    /// The directory that containers mount. It is empty until the copy is complete.
     content: PathBuf,
     unfinished: PathBuf,
 }
@@ -48,7 +48,7 @@ impl NewVolume {
 
     fn complete(&self) -> io::Result<()> {
         fs::rename(self.unfinished.join(CONTENT), &self.content)?;
-        // An empty folder does no harm, and the next start of the agent removes it.
+        // An empty directory is harmless, and the agent removes it at its next start.
         let _ = fs::remove_dir(&self.unfinished);
         Ok(())
     }
@@ -66,9 +66,9 @@ pub(super) async fn save(
     let work = Work::SaveCopy { node: node.name.clone(), volumes };
     let (mut input, mut output) = process::start(&node.program, repository, work).await?;
     backup::copied(&mut output, progress).await?;
-    // A container may have been started meanwhile.
+    // A container may have started in the meantime.
     check_use(node, &task).await?;
-    // If this fails, the process has ended, and its output tells why.
+    // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
 }
@@ -104,14 +104,14 @@ pub(super) async fn restore(
             Ok(())
         }
         Err(reason) => {
-            // The volume must be gone when the failure is known, so that the copy can be repeated at once.
+            // Remove the volume before reporting the failure, so that the copy can be retried immediately.
             undo.run().await;
             Err(reason)
         }
     }
 }
 
-/// Creates a volume that shows that it is unfinished. Returns what removes it again.
+/// Creates a volume that is marked as unfinished, and returns it with a guard that removes it.
 async fn create(node: &Node, name: String) -> Result<(NewVolume, OnDrop), String> {
     if known(node).await?.iter().any(|volume| volume.name == name) {
         return Err(format!(
@@ -128,7 +128,7 @@ async fn create(node: &Node, name: String) -> Result<(NewVolume, OnDrop), String
         Ok(()) => Ok((new, undo)),
         Err(error) => {
             if error.kind() == ErrorKind::AlreadyExists {
-                // Another task creates the same volume.
+                // Another task is creating the same volume.
                 undo.disarm();
             }
             Err(cannot_create(&new.name, &error))
@@ -156,9 +156,9 @@ async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
     }
 }
 
-/// Removes what an earlier run of the agent has left unfinished.
+/// Removes the incomplete copies of a previous agent run.
 async fn recover(node: &Node) -> Result<(), String> {
-    // Without a cluster it has copied nothing.
+    // A node that has not joined a cluster cannot have copied anything.
     let Ok(owner) = node.owner() else { return Ok(()) };
     let ours = known(node).await?.into_iter().filter(move |volume| volume.owner == Some(owner));
     let unfinished = blocking(move || {
@@ -175,7 +175,7 @@ async fn recover(node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// Like `recover`. If it fails, the next copy tries again.
+/// Runs `recover` at startup. If it fails, the next copy retries it.
 pub(super) async fn recover_at_start(node: Arc<Node>) {
     if let Err(error) = node.has_recovered_copies.get_or_try_init(|| recover(&node)).await {
         tracing::debug!(error, "searching for incomplete volume copies failed");
@@ -187,7 +187,7 @@ async fn users(node: &Node, name: &str) -> Result<Vec<VolumeUser>, String> {
     Ok(volume.map(|volume| volume.users).unwrap_or_default())
 }
 
-/// Refuses a volume that a running container uses, unless the user wants that.
+/// Rejects a volume that a running container uses, unless `--while-used` is set.
 async fn check_use(node: &Node, task: &v1::SaveVolumeCopy) -> Result<(), String> {
     if task.while_used {
         return Ok(());
@@ -197,7 +197,7 @@ async fn check_use(node: &Node, task: &v1::SaveVolumeCopy) -> Result<(), String>
     running.map_or(Ok(()), |user| Err(in_use(&task.volume, user, &node.name)))
 }
 
-/// Names the container that uses the volume, and what the user of the command can do.
+/// Formats the error for a volume in use, with the container that uses it and how to proceed.
 fn in_use(volume: &str, user: &VolumeUser, node: &str) -> String {
     let (user, how) = match &user.instance {
         Some(one) if one.slot == 0 => (format!("{}.{node}", one.service_name), String::new()),

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-/// Starts its work when it is dropped, unless it is disarmed before.
+/// A guard that spawns its cleanup when it is dropped, unless it was disarmed.
 pub(super) struct OnDrop {
     tracker: TaskTracker,
     work: Option<BoxFuture<'static, ()>>,
@@ -20,7 +20,7 @@ impl OnDrop {
     /// Runs the work now. It continues if the caller is cancelled.
     pub(super) async fn run(mut self) {
         if let Some(work) = self.work.take() {
-            // The task can only be cancelled with the whole runtime.
+            // The task is canceled only if the runtime shuts down.
             let _ = self.tracker.spawn(work).await;
         }
     }
@@ -32,7 +32,7 @@ impl OnDrop {
 
 impl Drop for OnDrop {
     fn drop(&mut self) {
-        // Without a runtime the whole process is ending.
+        // Without a runtime, the process is already exiting.
         if let (Some(work), Ok(runtime)) = (self.work.take(), Handle::try_current()) {
             self.tracker.spawn_on(work, &runtime);
         }

@@ -22,10 +22,10 @@ use tokio::{
 use super::Node;
 use crate::runtime::ContainerRuntime;
 
-/// One container id a line.
+/// One container id per line.
 const FILE: &str = "paused-containers";
 const TRY_AGAIN: Duration = Duration::from_secs(1);
-/// If the engine is away for longer, the next start of the agent tries again.
+/// If the engine is unavailable for longer, the agent retries at its next start.
 const TRIES: u32 = 60;
 
 /// The containers that are paused, in memory and on disk. Clones share them.
@@ -35,17 +35,17 @@ pub(super) struct PausedContainers {
     ids: Arc<Mutex<BTreeSet<String>>>,
 }
 
-/// A paused container. It continues when this is dropped.
+/// A guard for a paused container. Dropping it resumes the container.
 pub(super) struct Pause {
     release: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Pause {
-    /// Returns when the container runs again.
+    /// Resumes the container, and waits until it is running again.
     pub(super) async fn end(self) {
         drop(self.release);
-        // The task can only be cancelled with the whole runtime.
+        // The task is canceled only if the runtime shuts down.
         let _ = self.task.await;
     }
 }
@@ -61,7 +61,7 @@ pub(super) async fn pause(node: &Node, container: &str) -> Result<Pause, String>
         if tell.send(paused.clone()).is_ok() && paused.is_ok() {
             let _is_dropped = released.await;
         }
-        // Even after an error, because the engine may have paused it and its answer was lost.
+        // Resume even after an error, because the engine may have paused the container and only the response was lost.
         known.resume(&*runtime, &container).await;
     });
     let paused = told.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()));
@@ -74,7 +74,7 @@ impl PausedContainers {
         Self { folder, ids: Arc::default() }
     }
 
-    /// Lets containers continue that an earlier run of the agent left paused.
+    /// Resumes containers that a previous agent run left paused.
     pub(super) async fn recover(self, runtime: Arc<dyn ContainerRuntime>) {
         let Some(file) = self.folder.as_ref().map(|folder| folder.join(FILE)) else { return };
         let Ok(Ok(left)) = task::spawn_blocking(move || fs::read_to_string(file)).await else { return };

@@ -17,13 +17,13 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// How much of what it writes about its own failure is kept.
+/// The maximum number of stderr bytes to keep for an error message.
 const KEPT_BYTES: u64 = 4096;
 
-/// Messages and content for the process. The end of it cancels the task.
+/// The process's stdin, which carries messages and data. Closing it cancels the task.
 pub(super) struct Input(ChildStdin);
 
-/// Messages and content from the process.
+/// The process's output, which carries messages and data.
 pub(super) struct Output {
     process: Child,
     messages: BufReader<ChildStdout>,
@@ -53,7 +53,7 @@ pub(super) fn repository(wire: v1::VolumeRepository) -> Result<Repository, Strin
     Ok(Repository { location, password, s3 })
 }
 
-/// For tasks that read and write none.
+/// A placeholder for tasks that do not use a repository.
 pub(super) const fn no_repository() -> Repository {
     Repository { location: String::new(), password: String::new(), s3: None }
 }
@@ -78,7 +78,7 @@ pub(super) async fn start(
     };
     let complaint = tokio::spawn(complaint(complaints));
     let mut input = Input(input);
-    // If this fails, the process has ended, and its output tells why.
+    // If this fails, the process has exited, and its output contains the reason.
     let _ = input.line(&Task { repository, work }).await;
     Ok((input, Output { process, messages: BufReader::new(messages), complaint }))
 }
@@ -99,7 +99,7 @@ fn not_started(program: &Path, error: &io::Error) -> String {
 async fn complaint(from: ChildStderr) -> String {
     let (mut kept, mut from) = (Vec::new(), from);
     let _ = (&mut from).take(KEPT_BYTES).read_to_end(&mut kept).await;
-    // The process must not wait for a reader.
+    // Drain the rest, so that the process does not block on a full pipe.
     let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
     String::from_utf8_lossy(&kept).trim().to_owned()
 }
@@ -112,14 +112,14 @@ impl Input {
         self.0.flush().await
     }
 
-    /// Sends a part of the content of a backup.
+    /// Sends a chunk of backup data.
     pub(super) async fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.line(&ToProcess::Data(bytes.len())).await?;
         self.0.write_all(bytes).await?;
         self.0.flush().await
     }
 
-    /// Agrees that the backup is saved.
+    /// Confirms that the backup may be saved.
     pub(super) async fn end(&mut self) -> io::Result<()> {
         self.line(&ToProcess::End).await
     }
@@ -153,7 +153,7 @@ impl Output {
         }
     }
 
-    /// Returns the result of the task, after everything else.
+    /// Skips the remaining events and returns the task's result.
     pub(super) async fn finish(&mut self, progress: &watch::Sender<Progress>) -> Result<Vec<Backup>, String> {
         loop {
             if let Event::Done(backups) = self.next(progress).await? {
@@ -162,7 +162,7 @@ impl Output {
         }
     }
 
-    /// Explains an end without a result, such as a lack of memory.
+    /// Describes why the process exited without a result, such as an OOM kill.
     async fn ended(&mut self) -> String {
         let status = match self.process.wait().await {
             Ok(status) => status.to_string(),

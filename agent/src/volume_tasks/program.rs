@@ -15,14 +15,14 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use super::{Node, on_drop::OnDrop};
 use crate::runtime::{ContainerRuntime, Exec, ExecCommand, ExecOutput, RuntimeError};
 
-/// How much of what it writes to stderr is kept for an error message.
+/// The maximum number of stderr bytes to keep for an error message.
 const KEPT_BYTES: usize = 1024;
 
 pub(super) struct Program {
     runtime: Arc<dyn ContainerRuntime>,
-    /// The engine's id.
+    /// The engine's exec id.
     id: String,
-    /// For messages.
+    /// The command line, for error messages.
     words: String,
     output: Fuse<BoxStream<'static, Result<ExecOutput, RuntimeError>>>,
     input: Option<Box<dyn AsyncWrite + Send + Unpin>>,
@@ -31,7 +31,7 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// Starts the command. Without an input it reads nothing.
+    /// Starts the command. Its stdin is attached only if `has_input` is set.
     pub(super) async fn start(
         node: &Node,
         container: Option<&str>,
@@ -76,7 +76,7 @@ impl Program {
         Ok(None)
     }
 
-    /// Returns when it has written a whole line.
+    /// Waits until the command has written a complete line.
     pub(super) async fn first_line(&mut self) -> Result<(), String> {
         while let Some(part) = self.next().await? {
             if part.contains(&b'\n') {
@@ -92,15 +92,15 @@ impl Program {
         Ok(())
     }
 
-    /// Takes its input, which the caller must close.
+    /// Takes the command's stdin, which the caller must close.
     pub(super) fn take_input(&mut self) -> Option<Box<dyn AsyncWrite + Send + Unpin>> {
         self.input.take()
     }
 
-    /// Closes its input, waits for its end, and checks the exit code.
+    /// Closes the command's stdin, waits for it to exit, and checks the exit code.
     pub(super) async fn finish(mut self) -> Result<(), String> {
         if let Some(mut input) = self.input.take() {
-            // It may have ended already.
+            // The command may already have exited.
             let _ = input.shutdown().await;
         }
         self.read_all().await?;

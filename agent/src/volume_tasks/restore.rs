@@ -28,8 +28,8 @@ use super::{
 };
 use crate::runtime::{ContainerRuntime, VolumeView};
 
-/// The folder beside the content of a volume into which a backup is written. It never has other content, so what an
-/// interrupted restore left can be deleted.
+/// The staging directory for a restore, next to the volume's content. It is used for nothing else, so the leftovers of
+/// an interrupted restore can be deleted.
 const UNFINISHED: &str = "restoring";
 
 /// Returns the volumes that hold the previous content. An error states whether some volumes have already been replaced.
@@ -57,7 +57,7 @@ pub(super) async fn restore(
     let work = Work::Restore { backup: backup_id, volumes: folders.collect() };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     output.finish(progress).await?;
-    // A container may have been started meanwhile.
+    // A container may have started in the meantime.
     check_all(node, &volumes).await?;
     let moved_aside = exchange_all(node, &targets).await?;
     undo.disarm();
@@ -74,7 +74,7 @@ async fn exchange_all(node: &Node, targets: &[Target]) -> Result<Vec<String>, Ta
                     let others = moved_aside.join(", ");
                     reason.push_str(&format!("; the previous content of other volumes is now in {others}"));
                 }
-                // The folder is missing if its content could not be put back.
+                // The directory is missing if its content could not be moved back.
                 return Err(TaskFailure { reason, has_changed: done > 0 || !target.content.is_dir() });
             }
         }
@@ -86,10 +86,10 @@ async fn exchange_all(node: &Node, targets: &[Target]) -> Result<Vec<String>, Ta
 #[derive(Debug, Clone)]
 struct Target {
     name: String,
-    /// The folder of its content.
+    /// The directory that holds the volume's content.
     content: PathBuf,
     unfinished: PathBuf,
-    /// It did not exist before.
+    /// Whether the volume was created for this restore.
     is_new: bool,
 }
 
@@ -97,7 +97,7 @@ pub(super) async fn known(node: &Node) -> Result<Vec<VolumeView>, String> {
     node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
 }
 
-/// Refuses volumes that are in use, or whose content is elsewhere.
+/// Rejects volumes that are in use or whose content is mounted from elsewhere.
 async fn check_all(node: &Node, names: &[String]) -> Result<(), String> {
     let volumes = known(node).await?;
     for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
@@ -117,7 +117,7 @@ async fn check_all(node: &Node, names: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// Creates the volumes that do not exist. Returns where the backup is written, and what undoes it all.
+/// Creates missing volumes. Returns the restore targets, and a guard that rolls everything back.
 async fn prepare(node: &Node, names: &[String]) -> Result<(Vec<Target>, OnDrop), String> {
     let (owner, known) = (node.owner()?, known(node).await?);
     let mut targets = Vec::new();
@@ -148,7 +148,7 @@ async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<Target>) {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(volume = name, error, "an incomplete restore was left next to the volume");
         }
-        // It is empty, and would look like the data of a replica.
+        // The new volume is empty, and would be mistaken for a replica's data.
         if is_new && let Err(error) = runtime.remove_volume(&name).await {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(volume = name, error, "a failed restore left an empty volume behind");
@@ -156,7 +156,7 @@ async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<Target>) {
     }
 }
 
-/// Puts the restored content in the place of the present one. Returns the volume that has the latter.
+/// Replaces the current content with the restored content. Returns the volume that holds the previous content.
 async fn exchange(node: &Node, target: &Target, at: Timestamp) -> Result<Option<String>, String> {
     let Target { name, content, unfinished, .. } = target.clone();
     let failed = |error: &io::Error| cannot_replace(&target.name, error);
@@ -172,7 +172,7 @@ async fn exchange(node: &Node, target: &Target, at: Timestamp) -> Result<Option<
     let made = node.runtime.create_volume(node.owner()?, &aside, Some(&name)).await;
     let folder = made.map_err(|error| format!("volume {aside} cannot be created: {error}"))?;
     let swapped = blocking(move || {
-        // Each takes the place of an empty folder, or of none.
+        // The target of each rename is either an empty directory or missing.
         fs::rename(&content, &folder)?;
         fs::rename(&unfinished, &content).inspect_err(|_| {
             let _ = fs::rename(&folder, &content);
@@ -203,7 +203,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     task::spawn_blocking(work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
-/// `20261223T014500`: part of a volume's name.
+/// Formats a timestamp as `20261223T014500`, for use in a volume name.
 fn compact(at: Timestamp) -> String {
     let text = at.to_string();
     text.split('.').next().unwrap_or_default().replace(['-', ':'], "")
@@ -224,7 +224,7 @@ async fn load_output(
             match output.next(progress).await? {
                 Event::Data(part) => {
                     if input.write_all(&part).await.is_err() {
-                        // The program has read enough, or has failed: its exit code says which.
+                        // The command has either read enough or failed. Its exit code shows which.
                         return Ok::<_, String>(());
                     }
                 }
@@ -236,7 +236,7 @@ async fn load_output(
             }
         }
     };
-    // What it writes must be read, because it may wait for that before it reads on.
+    // Drain the command's output, because it may block on a write before it reads more input.
     tokio::select! {
         fed = feed => fed?,
         ended = program.read_all() => ended?,

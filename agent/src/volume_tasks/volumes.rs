@@ -16,12 +16,12 @@ use tokio::task;
 use super::Node;
 use crate::runtime::VolumeView;
 
-/// All sizes together may take this long to find out.
+/// The time limit for computing the sizes of all volumes.
 const SIZES_WITHIN: Duration = Duration::from_secs(5);
-/// `stat` counts in these.
+/// The unit of the block count in `stat`.
 const BLOCK: u64 = 512;
 
-/// Returns the volumes that are ours, or that our containers use. With a name, returns only the volume that has it.
+/// Returns the volumes that we own or that our containers use. If `name` is set, returns only that volume.
 pub(super) async fn list(node: &Node, name: &str) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
     let mut volumes = node.runtime.volumes(owner).await.map_err(|error| error.to_string())?;
@@ -52,7 +52,7 @@ fn describe(volume: VolumeView, deadline: Instant) -> v1::NodeVolume {
     }
 }
 
-/// Returns what the files use on disk, or an error after the deadline.
+/// Returns the disk usage of a directory, or an error once the deadline has passed.
 fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
     if Instant::now() >= deadline {
         return Err(io::ErrorKind::TimedOut.into());

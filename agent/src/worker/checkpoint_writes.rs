@@ -25,20 +25,20 @@ use tokio::{
 
 use crate::checkpoint;
 
-/// The pause between two writes that nothing waits for, because the masters of a small cluster fsync on the same disk.
+/// The delay between non-urgent writes, because in a small cluster the masters fsync to the same disk.
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_WHEN_FAILING: Duration = Duration::from_secs(5);
 
 pub(super) struct CheckpointWriter {
-    /// `None` = nothing is saved.
+    /// `None` = nothing is persisted.
     folder: Option<PathBuf>,
-    /// Grows with every change of the state.
+    /// Incremented on every state change.
     version: u64,
-    /// Newest version on disk.
+    /// The latest version on disk.
     durable: u64,
-    /// While the disk fails, nothing waits for this version or an earlier one.
+    /// While writes are failing, nothing waits for this version or an earlier one.
     excused: u64,
-    /// The newest version that something waits for.
+    /// The latest version that something is waiting for.
     awaited: u64,
     writing: Option<(u64, JoinHandle<io::Result<()>>)>,
     not_before: Instant,
@@ -59,7 +59,7 @@ impl CheckpointWriter {
         }
     }
 
-    /// The state changed.
+    /// Records a state change.
     pub(super) fn note(&mut self) {
         self.version += 1;
         if self.folder.is_none() {
@@ -67,7 +67,7 @@ impl CheckpointWriter {
         }
     }
 
-    /// Requests that everything up to now is written without a pause. Returns the version to wait for.
+    /// Requests an immediate write of the current state. Returns the version to wait for.
     pub(super) fn insist(&mut self) -> u64 {
         if self.failing {
             self.excused = self.version;
@@ -85,12 +85,12 @@ impl CheckpointWriter {
         self.durable.max(self.excused)
     }
 
-    /// When to call [`Self::write`], if nothing happens before.
+    /// Returns when to call [`Self::write`] if nothing else happens first.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         (self.writing.is_none() && self.durable < self.version).then_some(self.not_before)
     }
 
-    /// Starts a write if it is time.
+    /// Starts a write if one is due.
     pub(super) fn write(&mut self, state: impl FnOnce() -> Checkpoint) {
         let Some(folder) = &self.folder else { return };
         let is_due = self.awaited > self.settled() || self.not_before <= Instant::now();
@@ -102,7 +102,7 @@ impl CheckpointWriter {
         self.writing = Some((self.version, write));
     }
 
-    /// Returns when a write has finished. Never returns while no write is in progress.
+    /// Waits for the write in progress to finish. Never returns if there is none.
     pub(super) async fn written(&mut self) {
         let Some((version, writing)) = &mut self.writing else { return std::future::pending().await };
         let outcome = writing.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));

@@ -21,7 +21,7 @@ use crate::{executor::Executor, runtime::RuntimeEvent};
 
 /// A safety net in case events are missed, not the usual way to notice changes.
 const RELIST: Duration = Duration::from_secs(30);
-/// The first wait after the engine did not answer; doubles.
+/// The initial backoff after a failed list call. It doubles with each failure.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_LONGEST: Duration = Duration::from_secs(5);
 
@@ -63,7 +63,7 @@ impl EngineWatch {
         }
     }
 
-    /// Returns the next observation. Dropping the future loses nothing.
+    /// Returns the next observation. Cancel safe.
     pub(super) async fn next(&mut self) -> Sight {
         tokio::select! {
             Some((container, glance)) = self.glances.next() => self.glanced(&container, glance),
@@ -146,7 +146,7 @@ impl EngineWatch {
                 }
                 Sight::Glanced(glance)
             }
-            // The next list will find out, and reports an engine that does not answer.
+            // The next list call picks up the change, or reports an unresponsive engine.
             Err(_) => {
                 self.list_at = self.list_at.min(Instant::now() + RETRY_FIRST);
                 Sight::Nothing
@@ -155,7 +155,7 @@ impl EngineWatch {
     }
 }
 
-/// Never returns while there is no future to wait for.
+/// Awaits the future, or waits forever if there is none.
 async fn pend<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
     match future {
         Some(future) => future.await,

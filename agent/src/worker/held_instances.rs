@@ -116,7 +116,7 @@ impl Publisher {
         }
     }
 
-    /// The assignments that containers are created from may have changed.
+    /// Records that the assignments of running containers may have changed.
     pub(super) const fn assigned(&mut self) {
         self.assigned = true;
     }
@@ -144,7 +144,7 @@ impl Publisher {
     }
 }
 
-/// Returns whether anything was new.
+/// Returns whether anything changed.
 fn update(holdings: &mut HeldInstances, instance: InstanceId, news: Option<News>) -> bool {
     let before = holdings.news.get(&instance);
     if before == news.as_ref() {

@@ -12,12 +12,12 @@ use skein_common::{
 
 #[derive(Debug, Default)]
 pub(super) struct InstanceLog {
-    /// What was logged last for each instance: attempt, phase, whether it serves, message.
+    /// The last logged state of each instance: attempt, phase, readiness and message.
     said: BTreeMap<InstanceId, (u32, Phase, bool, String)>,
 }
 
 impl InstanceLog {
-    /// An earlier run of the agent has logged what the checkpoint contains.
+    /// Marks the checkpoint's instances as logged, because a previous agent run has already logged them.
     pub(super) fn remember(&mut self, state: &NodeState) {
         for instance in state.held() {
             if let Some(News::Observed(observed)) = state.news(instance) {

@@ -310,7 +310,7 @@ async fn a_disk_that_fails_holds_nothing_up() {
     running.end().await;
 }
 
-/// Otherwise an agent that lost the new attempt would run the earlier one, and the masters would have that one ended.
+/// Otherwise an agent that lost the new attempt would run the earlier one, which the masters consider terminated.
 #[test]
 fn a_new_attempt_is_told_when_it_is_on_disk() {
     use skein_agent_core::{ContainerList, Finished, RuntimeError, Sequence};

@@ -97,7 +97,7 @@ async fn a_path_that_is_not_there_is_rejected() {
     let error = sandbox.runtime.create(sandbox.owner, &config).await.expect_err("nothing to mount");
     assert!(rejected(&error, "/no/such/path"), "{error}");
 
-    // That a directory is mounted over a file shows only at the start.
+    // Mounting a directory over a file fails only when the container starts.
     config.container.mounts = vec![bind("/etc", "/skein-sample")];
     let id = sandbox.create(&config).await;
     let error = sandbox.runtime.start(&id).await.expect_err("cannot be mounted");
@@ -108,7 +108,7 @@ async fn a_path_that_is_not_there_is_rejected() {
 #[tokio::test]
 async fn an_image_that_is_nowhere_says_so() {
     let sandbox = Sandbox::new().await;
-    // No server listens there, so the daemon is refused at once.
+    // No server listens there, so the daemon's connection is refused immediately.
     let image = "127.0.0.1:1/no/such:image";
     let mut config = sample();
     config.container.image = image.to_owned();

@@ -15,7 +15,7 @@ fn command(words: &[&str]) -> ExecCommand {
     ExecCommand { command: words.collect(), stdin: true, ..ExecCommand::default() }
 }
 
-/// stdout, stderr and the exit code.
+/// Waits for the command to exit, and returns its stdout, stderr and exit code.
 async fn end(sandbox: &Sandbox, exec: Exec) -> (Vec<u8>, Vec<u8>, i32) {
     let Exec { id, mut output, input } = exec;
     let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -93,7 +93,7 @@ async fn a_terminal_has_a_size() {
             seen.push_str(&String::from_utf8_lossy(&piece.expect("output").bytes));
         }
     }
-    // A caller that gives up ends the command.
+    // The command is terminated when its caller abandons it.
     sandbox.runtime.end_exec(&exec).await.expect("ended");
     let code = sandbox.runtime.exec_exit(&exec).await.expect("an exit code");
     assert!(code != 0, "{code}");

@@ -66,7 +66,7 @@ async fn every_step_may_be_repeated() {
     let runtime = &sandbox.runtime;
     let mut config = sample();
     let id = sandbox.create(&config).await;
-    // A change that needs no new container.
+    // An in-place update, which does not need a new container.
     config.identity.generation.0 += 1;
     assert_eq!(sandbox.create(&config).await, id);
     runtime.start(&id).await.expect("started");
@@ -137,7 +137,7 @@ async fn too_much_memory_is_told_from_a_kill() {
     let id = sandbox.run(&config).await;
     answer(port, "/").await;
     assert_eq!(ask(port, "/fill?mib=128"), None);
-    // The engine learns of the end and of its reason one after the other.
+    // The engine records the exit first and the OOM kill afterwards.
     let end = crate::sandbox::wait_for("the reason of its end", || async {
         let end = sandbox.end(&id).await;
         end.1.then_some(end)
@@ -153,7 +153,7 @@ async fn a_program_that_is_not_there_fails_with_its_reason() {
     let id = sandbox.create(&config).await;
     let error = sandbox.runtime.start(&id).await.expect_err("nothing to start");
     assert!(matches!(&error, RuntimeError::Failed(why) if why.contains("/no/such/program")), "{error}");
-    // An agent that crashes right here finds the reason when it starts again.
+    // An agent that crashes at this point finds the reason after its restart.
     let (exit_code, _, message) = sandbox.end(&id).await;
     assert!(exit_code == 127 && message.contains("/no/such/program"), "{exit_code} {message}");
 }
@@ -179,7 +179,7 @@ async fn health_follows_the_check() {
     assert!(output.contains("503"), "{output}");
 }
 
-/// Requests the sample's `/healthz` five times a second; two failures make it unhealthy.
+/// Adds a health check that requests the sample's `/healthz` five times per second. Two failures make it unhealthy.
 pub fn with_health(
     mut config: skein_agent::runtime::ContainerConfig,
 ) -> skein_agent::runtime::ContainerConfig {

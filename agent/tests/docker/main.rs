@@ -3,7 +3,7 @@
 //! Invariant: every container is labelled with a cluster id unique to its test, and is removed when the test finishes,
 //! even after a panic. Without a daemon or the sample image, every test fails with setup instructions.
 
-// clippy.toml allows these in tests only inside `#[test]` functions, not in what they share.
+// clippy.toml allows `expect` only inside `#[test]` functions, not in their helpers.
 #![allow(clippy::expect_used)]
 
 mod conflicts;

@@ -90,7 +90,7 @@ fn check_host_config(host: &HostConfig, port: u16) {
         (host.cpu_period, host.cpu_quota, host.cpu_shares),
         (Some(100_000), Some(6_450_000), Some(256))
     );
-    // Without swap accounting the engine drops the second.
+    // Without swap accounting, the engine ignores the swap limit.
     assert!(host.memory == Some(64 << 20) && matches!(host.memory_swap, Some(-1 | 0x400_0000)), "{host:?}");
     assert_eq!((host.pids_limit, host.init), (Some(4096), None));
     let policy = host.restart_policy.as_ref().and_then(|policy| policy.name);
@@ -105,7 +105,7 @@ fn check_host_config(host: &HostConfig, port: u16) {
     assert!(host.mounts.as_ref().is_some_and(|mounts| mounts.len() == 3));
 }
 
-/// Files of devices that are on every machine.
+/// Uses device files that exist on every machine.
 #[tokio::test]
 async fn devices_are_handed_over_to_whom_they_were_given() {
     use skein_agent::runtime::docker::DevicePaths;

@@ -17,7 +17,7 @@ use crate::{
 
 struct Node {
     sandbox: Sandbox,
-    /// Containers are named after it, on one engine for all tests.
+    /// Random, because container names include it and all tests share one engine.
     instance: InstanceId,
     agent: AgentHandle,
     _master: Master,
@@ -45,7 +45,7 @@ impl Node {
         self.session.set(vec![Assignment { instance: self.instance, ..given.clone() }]).await;
     }
 
-    /// What is held of the instance, once it is so.
+    /// Waits until the instance's observed state satisfies `is_so`, and returns it.
     async fn wait(&self, what: &str, is_so: impl Fn(&Observed) -> bool) -> Observed {
         let mut holdings = self.agent.holdings();
         let found = within(
@@ -67,7 +67,7 @@ impl Node {
     }
 }
 
-/// Tested five times a second; two failures count. An answer may take its time.
+/// A probe that runs five times per second, fails after two failed checks, and has a generous timeout.
 fn quick(test: ProbeTest) -> Probe {
     let often = Duration::from_millis(200);
     let timeout = Duration::from_secs(10);
@@ -82,7 +82,7 @@ fn exec(words: &[&str]) -> ProbeTest {
     ProbeTest::Exec(words.iter().map(|word| (*word).to_owned()).collect())
 }
 
-/// The sample with probes; the second is its port on the node.
+/// Returns an assignment of the sample image with these probes, and its host port.
 fn probed(probes: Probes, environment: &[(&str, &str)]) -> (Assignment, u16) {
     let (config, port) = published(sample());
     let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -127,7 +127,7 @@ async fn a_failing_liveness_restarts_with_grace() {
     answer(port, "/health?set=fail").await;
     let second = node.wait("the next attempt", |observed| observed.progress.attempt == 2).await;
     assert!(second.message.contains("liveness probe: HTTP status 503"), "{}", second.message);
-    // It was asked to stop, and did: a kill would give 137.
+    // The container stopped gracefully. A kill would yield 137.
     assert_eq!(second.exit_code, Some(0));
     node.wait("ready", |observed| observed.progress.attempt == 2 && observed.is_ready()).await;
     assert_eq!(node.sandbox.end(&first.container_id).await.0, 0);
@@ -166,8 +166,8 @@ async fn a_slow_start_is_waited_for_and_a_missing_one_is_not() {
     node.agent.stop().await;
 }
 
-/// A program that hangs delays nothing else. A port that no process listens on is refused although it is published,
-/// because the probe does not go through the engine's proxy.
+/// A hung exec probe does not delay anything else. A published port without a listener refuses the probe, because
+/// probes bypass the engine's proxy.
 #[tokio::test]
 async fn hanging_programs_and_published_ports() {
     let mut node = Node::start().await;

@@ -26,11 +26,11 @@ use tokio::time::{Instant, sleep};
 use crate::ports::Port;
 
 pub const IMAGE: &str = "skein-sample:latest";
-/// Where the sample listens.
+/// The port that the sample listens on.
 pub const PORT: u16 = 8080;
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(10);
-/// Of the containers a test makes without the runtime.
+/// The label of containers that a test creates directly, without the runtime.
 pub const FOREIGN_LABEL: &str = "io.skein.test";
 
 pub struct Sandbox {
@@ -61,7 +61,7 @@ impl Sandbox {
         self.runtime.create(self.owner, config).await.expect("created")
     }
 
-    /// Created and started.
+    /// Creates and starts a container.
     pub async fn run(&self, config: &ContainerConfig) -> String {
         let id = self.create(config).await;
         self.runtime.start(&id).await.expect("started");
@@ -76,7 +76,7 @@ impl Sandbox {
         self.view(id).await.expect("it is there").status
     }
 
-    /// Returns how it ended, once it has: `(exit code, killed for memory, message)`.
+    /// Waits for the container to exit, and returns `(exit code, OOM-killed, message)`.
     pub async fn end(&self, id: &str) -> (i64, bool, String) {
         wait_for("the end of the container", || async {
             match self.status(id).await {
@@ -98,7 +98,7 @@ impl Sandbox {
 }
 
 impl Drop for Sandbox {
-    /// On a thread of its own: the test's runtime may be the one that panics.
+    /// Cleans up on a separate thread, because the test's runtime may be panicking.
     fn drop(&mut self) {
         let Owner { cluster, node } = self.owner;
         let done = thread::spawn(move || {
@@ -123,7 +123,7 @@ async fn clean(cluster: ClusterId, node: NodeId) {
             removed.unwrap_or_else(|error| eprintln!("not removed: {error}"));
         }
     }
-    // Those with names outlive their containers.
+    // Named volumes outlive their containers.
     let filters = std::collections::HashMap::from([("label", vec![format!("io.skein.node={node}")])]);
     let options = ListVolumesOptionsBuilder::new().filters(&filters).build();
     let volumes = docker.list_volumes(Some(options)).await.expect("a list").volumes;
@@ -133,7 +133,7 @@ async fn clean(cluster: ClusterId, node: NodeId) {
     }
 }
 
-/// A container of the sample that does nothing special; service `web`, slot 1, attempt 1.
+/// Returns a default configuration for the sample image: service `web`, slot 1, attempt 1.
 pub fn sample() -> ContainerConfig {
     ContainerConfig {
         identity: Identity {
@@ -160,7 +160,7 @@ pub fn with_environment(mut config: ContainerConfig, variables: &[(&str, &str)])
     config
 }
 
-/// Publishes the sample's port; the second is the node's.
+/// Publishes the sample's port, and also returns the host port.
 pub fn published(mut config: ContainerConfig) -> (ContainerConfig, u16) {
     let host_port = free_port();
     config.ports =
@@ -168,12 +168,12 @@ pub fn published(mut config: ContainerConfig) -> (ContainerConfig, u16) {
     (config, host_port)
 }
 
-/// Returns a port that no other test gets while this process lives, because containers may use it late, or again.
+/// Reserves a port for the lifetime of this process, because containers may bind it late or repeatedly.
 pub fn free_port() -> u16 {
     Port::reserve().expect("a free port").keep()
 }
 
-/// Asks the sample behind a published port; `None` while it does not answer.
+/// Sends a GET request to the sample's published port. Returns `None` unless it responds with status 200.
 pub fn ask(port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).ok()?;
@@ -183,7 +183,7 @@ pub fn ask(port: u16, path: &str) -> Option<String> {
     answer.starts_with("HTTP/1.1 200 ").then_some(answer)
 }
 
-/// The answer, once there is one.
+/// Retries the request until it succeeds, and returns the response.
 pub async fn answer(port: u16, path: &str) -> String {
     wait_for(path, || async { ask(port, path) }).await
 }

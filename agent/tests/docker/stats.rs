@@ -17,7 +17,7 @@ async fn counters_grow_with_what_is_done() {
     let before = sandbox.runtime.sample(&id).await.expect("a sample");
     let begun = Instant::now();
     answer(port, "/fill?mib=32").await;
-    // On a busy machine it gets less than the 100 ms of CPU it asks for.
+    // On a busy machine, a request gets less than the 100 ms of CPU time that it tries to use.
     let after = wait_for("50 ms of CPU", || async {
         answer(port, "/burn?ms=100").await;
         let sample = sandbox.runtime.sample(&id).await.expect("a sample");
@@ -25,7 +25,7 @@ async fn counters_grow_with_what_is_done() {
     })
     .await;
 
-    // One thread burns: nanoseconds are not taken for something else.
+    // Only one thread burns CPU, so this catches a wrong time unit.
     let burnt = after.cpu.checked_sub(before.cpu).expect("time grows");
     assert!(burnt <= begun.elapsed() * 2, "{burnt:?}");
     let filled = after.memory.working_set.checked_sub(before.memory.working_set).expect("memory grew");

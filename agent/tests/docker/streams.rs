@@ -6,7 +6,7 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 
 use crate::sandbox::{PATIENCE, PORT, Sandbox, sample, wait_for};
 
-/// Sends `bytes` and their end. Returns what came.
+/// Sends `bytes` followed by EOF, and returns the output.
 async fn talk(stream: ContainerStream, bytes: &[u8]) -> Result<Vec<u8>, RuntimeError> {
     let ContainerStream { mut output, mut input, .. } = stream;
     let sending = async {

@@ -21,7 +21,7 @@ use super::{
     scripted::{CALM, Master, Session, config},
 };
 
-/// Returns a port that no other test gets.
+/// Reserves a port for this test.
 pub fn free_port() -> u16 {
     Port::reserve().unwrap().keep()
 }
@@ -56,7 +56,7 @@ pub fn asleep(term: u64, port: u16) -> EndpointsUpdate {
     }
 }
 
-/// Sends the agent a service without instances, and waits until its port is listened on.
+/// Sends the agent a service without instances, and waits until the agent listens on its port.
 pub async fn serve(session: &mut Session, term: u64, port: u16) {
     session.send(session_response::Message::Endpoints((&asleep(term, port)).into())).await;
     while !matches!(session.next().await, Some(session_request::Message::EndpointsApplied(applied)) if applied.generation == 1)
@@ -64,7 +64,7 @@ pub async fn serve(session: &mut Session, term: u64, port: u16) {
     }
 }
 
-/// Returns how many requests wait, from the first report that has any.
+/// Waits for the first load report with waiting requests, and returns their number.
 async fn told(session: &mut Session) -> u32 {
     loop {
         let Some(session_request::Message::Heartbeat(beat)) = session.next().await else { continue };

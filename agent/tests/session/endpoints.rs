@@ -32,7 +32,7 @@ async fn nonsense_ends_no_session_and_an_agent_without_masters_serves_what_it_kn
     session.welcome(1, CALM).await;
     let port = free_port();
     serve(&mut session, 1, port).await;
-    // Everything anew, and of two services what this agent does not understand: one that it knows, and another.
+    // A full update with settings that this agent does not support, for one known service and one new service.
     let mut update = v1::EndpointsUpdate::from(&asleep(1, port));
     update.generation = 2;
     update.services[0].policy = Some(v1::BalancePolicy { mode: 99, ..Default::default() });

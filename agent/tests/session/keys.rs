@@ -15,7 +15,7 @@ use skein_security::TokenText;
 use tonic::{Code, Request, Response, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-/// What the master knows of tokens and keys. Without a token it asks no caller for anything.
+/// The master's tokens and keys. Without a token, it does not authenticate callers.
 #[derive(Debug, Clone, Default)]
 pub struct Keys(Arc<Mutex<KeyState>>);
 
@@ -26,11 +26,11 @@ pub struct KeyState {
     pub key: Option<Digest>,
     pub next: Option<Digest>,
     pub has_expired: bool,
-    /// Names of the calls that were answered.
+    /// The names of the calls received.
     calls: Vec<&'static str>,
 }
 
-/// The key that a client showed.
+/// The key that a client presented.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer(pub Option<Digest>);
 
@@ -53,7 +53,7 @@ impl Keys {
         act(&mut self.0.lock().unwrap())
     }
 
-    /// Admits a session, as masters do: a new key replaces the former one when it is used.
+    /// Authenticates a session as a master does: a new key replaces the old one on first use.
     pub fn check<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let shown = peer(request);
         self.with(|known| {
@@ -72,7 +72,7 @@ impl Keys {
         })
     }
 
-    /// Names of the calls since the last question.
+    /// Returns and clears the names of the calls received.
     pub fn calls(&self) -> Vec<&'static str> {
         self.with(|known| std::mem::take(&mut known.calls))
     }

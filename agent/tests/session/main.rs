@@ -71,8 +71,7 @@ async fn without_masters_containers_are_restarted_and_the_next_hello_says_so() {
     master.kill();
     assert!(engine.exit(id(1), 1));
     wait_held(&agent, 1, 2, Phase::Ready).await;
-    // The agent connects to the other master as soon as the session has ended, and its Hello contains the current
-    // state.
+    // The agent connects to the other master as soon as the session closes, and its Hello contains the current state.
     let hello = loop {
         let (_, hello) = other.greeted().await;
         if progress(&hello.instances[0].news) == Some((2, Phase::Ready)) {
@@ -102,7 +101,7 @@ async fn a_restored_master_is_told_what_runs_and_nothing_is_stopped() {
     };
     assert_eq!(set.assignments, [v1::Assignment::from(&assignment(1, Desired::Run))]);
     assert!(!set.more);
-    // It restarts containers as before, although this master has sent no assignments.
+    // The agent keeps restarting containers, although this master has not sent any assignments.
     assert!(engine.exit(id(1), 1));
     session.wait_told(id(1), 2, Phase::Ready).await;
     session.set(Vec::new()).await;
@@ -126,7 +125,7 @@ async fn a_master_that_chooses_an_unknown_protocol_is_left() {
     };
     session.send(session_response::Message::Welcome(welcome)).await;
     session.wait_ended().await;
-    // One that the agent speaks.
+    // A protocol version that the agent supports.
     let mut session = master.welcomed(1).await;
     session.set(vec![assignment(1, Desired::Run)]).await;
     session.wait_told(id(1), 1, Phase::Ready).await;
@@ -233,7 +232,7 @@ async fn a_deposed_leader_is_not_obeyed() {
     assert_eq!(hello.term, 5);
     assert_eq!(engine.running(), 1);
 
-    // One session, one term.
+    // A session must keep the same term.
     session.welcome(6, CALM).await;
     session.send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 5 })).await;
     session.wait_ended().await;
@@ -271,11 +270,11 @@ async fn heartbeats_are_sent_and_a_silent_master_is_left() {
     let (mut session, _) = master.greeted().await;
     session.welcome(1, Duration::from_millis(500)).await;
     for _ in 0..5 {
-        // What else it has to tell comes in between.
+        // Skip any other messages.
         while !matches!(session.next().await.expect("a heartbeat"), session_request::Message::Heartbeat(_)) {}
         session.send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 1 })).await;
     }
-    // No answer any more.
+    // The master stops responding.
     session.wait_ended().await;
     master.welcomed(1).await;
     agent.stop().await;

@@ -55,7 +55,7 @@ async fn apply_to_running_beside_bare_docker() {
     agent.stop().await;
 }
 
-/// A container like the instance's, unknown to the agent until it is gone again.
+/// Creates and starts a container like the instance's without the agent, and returns the time taken in milliseconds.
 async fn bare_start(runtime: &DockerRuntime, owner: Owner, round: u64) -> f64 {
     let wanted = assignment(round + 1000, Desired::Run);
     let identity = Identity {
@@ -80,7 +80,7 @@ async fn bare_start(runtime: &DockerRuntime, owner: Owner, round: u64) -> f64 {
         devices,
         files,
     };
-    // Another node's, so that the agent does not see it.
+    // The container belongs to another node, so that the agent does not see it.
     let owner = Owner { node: skein_common::NodeId::from_random(4242), ..owner };
     let began = Instant::now();
     let id = runtime.create(owner, &config).await.unwrap();

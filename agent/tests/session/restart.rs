@@ -40,7 +40,7 @@ use super::{
 
 const THREADS: usize = 2;
 
-/// Answers each connection's request with `ok`.
+/// Starts a server that responds to every request with `ok`.
 async fn instance() -> (u16, JoinHandle<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -70,7 +70,7 @@ async fn request(mut stream: TcpStream) -> io::Result<String> {
     Ok(answer)
 }
 
-/// Sends one request after the other until `done`. Returns how many were answered.
+/// Sends requests one at a time until `done` is cancelled. Returns the number of responses.
 async fn visit(port: u16, done: CancellationToken) -> u64 {
     let mut answered = 0;
     while !done.is_cancelled() {
@@ -81,7 +81,7 @@ async fn visit(port: u16, done: CancellationToken) -> u64 {
     answered
 }
 
-/// Lets an agent save one service with this port and this instance in its folder.
+/// Runs an agent until it has saved one service, with this port and instance, in its data directory.
 async fn save_endpoints(master: &mut Master, folder: &Path, port: u16, instance: u16) {
     let proxy = Some(ProxyConfig { ingress: Ipv4Addr::LOCALHOST.into(), threads: 1 });
     let config = AgentConfig { proxy, ..config(&[master], folder) };
@@ -114,7 +114,7 @@ impl Drop for Process {
     }
 }
 
-/// Stands in for systemd.
+/// A mock of systemd.
 struct Manager {
     name: String,
     socket: UnixDatagram,
@@ -129,7 +129,7 @@ impl Manager {
         Self { name, socket, stored: Vec::new() }
     }
 
-    /// Starts an agent with the stored sockets, which get the numbers from 3 on.
+    /// Starts an agent and passes it the stored sockets, as file descriptors 3 and up.
     fn start_agent(&self, master: &Master, folder: &Path) -> Process {
         let sockets = self.stored.iter().zip(3..);
         let moves = sockets.map(|((_, socket), number)| {
@@ -156,7 +156,7 @@ impl Manager {
         Process(command.spawn().unwrap())
     }
 
-    /// Reads the messages of an agent until it has started and has stored this many sockets.
+    /// Reads an agent's notifications until it is ready and has stored this many sockets.
     fn follow(mut self, sockets: usize) -> Self {
         let (mut buffer, mut is_ready) = ([0; 256], false);
         while !is_ready || self.stored.len() < sockets {
@@ -170,7 +170,7 @@ impl Manager {
             for message in control.drain() {
                 let RecvAncillaryMessage::ScmRights(passed) = message else { continue };
                 for socket in passed {
-                    // Child processes inherit it, under a number above all that they use.
+                    // Make the socket inheritable, with a descriptor number above any that the child uses.
                     let socket = fcntl_dupfd_cloexec(socket, 200).unwrap();
                     fcntl_setfd(&socket, FdFlags::empty()).unwrap();
                     self.stored.push((name.to_owned(), socket));
@@ -194,7 +194,7 @@ async fn no_connection_is_refused_while_the_agent_restarts() {
     for _ in 0..3 {
         request(connect(port).await).await.unwrap();
         spawn_blocking(|| agent.stop()).await.unwrap();
-        // No agent runs now, and the connection waits.
+        // No agent is running, so the connection waits in the backlog.
         let waiting = connect(port).await;
         agent = manager.start_agent(&master, folder.path());
         manager = spawn_blocking(|| manager.follow(THREADS)).await.unwrap();

@@ -52,10 +52,10 @@ use super::keys::Keys;
 
 /// Far longer than any message takes.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// For sessions in tests that are not about heartbeats.
+/// The heartbeat interval for tests that are not about heartbeats.
 pub const CALM: Duration = Duration::from_secs(20);
 
-/// Of every config and secret.
+/// The content of every config and secret.
 pub const CONTENT: &[u8] = b"fourteen bytes";
 
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -73,7 +73,7 @@ pub struct Master {
     server: JoinHandle<()>,
 }
 
-/// A task with volumes, which the agent ends if the test drops this.
+/// The stream of a volume task. Dropping it makes the agent cancel the task.
 pub struct VolumeTaskStream {
     pub said: Streaming<v1::ServeVolumeTaskRequest>,
     pub orders: mpsc::Sender<Result<v1::ServeVolumeTaskResponse, Status>>,
@@ -133,7 +133,7 @@ impl AgentService for ScriptedMaster {
         request: Request<Streaming<v1::PushLogsRequest>>,
     ) -> Result<Response<v1::PushLogsResponse>, Status> {
         let _ = self.pushes.send(request.into_inner()).await;
-        // The test ends it by dropping the stream's master.
+        // The call stays open until the test drops the master.
         std::future::pending().await
     }
 }
@@ -164,7 +164,7 @@ impl Master {
         Self { address, sessions: accepted, pushes: pushed, tasks: opened, server }
     }
 
-    /// The next stream, and the Hello on it.
+    /// Accepts the next session, and returns it with its Hello.
     pub async fn greeted(&mut self) -> (Session, Hello) {
         let mut session = within("a session", self.sessions.recv()).await.unwrap();
         match session.next().await {
@@ -173,7 +173,7 @@ impl Master {
         }
     }
 
-    /// A session with the leader of `term`.
+    /// Accepts the next session, and welcomes the agent as the leader of `term`.
     pub async fn welcomed(&mut self, term: u64) -> Session {
         let (mut session, _) = self.greeted().await;
         session.welcome(term, CALM).await;
@@ -184,12 +184,12 @@ impl Master {
         within("pushed logs", self.pushes.recv()).await.unwrap()
     }
 
-    /// The next stream for a task with volumes.
+    /// Accepts the next volume task stream.
     pub async fn opened(&mut self) -> VolumeTaskStream {
         within("a stream for a task", self.tasks.recv()).await.unwrap()
     }
 
-    /// Its process dies.
+    /// Simulates a crash of the master.
     pub fn kill(self) {
         self.server.abort();
     }
@@ -203,7 +203,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// `None` when the agent ended it.
+    /// Returns `None` if the agent closed the session.
     pub async fn next(&mut self) -> Option<session_request::Message> {
         let message = within("a message of the agent", self.inbound.message()).await.ok()??;
         Some(message.message.expect("content"))
@@ -269,7 +269,7 @@ impl Session {
         panic!("the session ended before {instance} was told as {attempt} {phase}: {seen:?}");
     }
 
-    /// Reads reports until this left no trace.
+    /// Reads reports until the instance is reported as gone.
     pub async fn wait_gone(&mut self, instance: InstanceId) {
         while let Some(message) = self.next().await {
             let session_request::Message::Report(report) = message else { continue };
@@ -281,7 +281,7 @@ impl Session {
         panic!("the session ended before {instance} was gone");
     }
 
-    /// Reads until the agent ends the session.
+    /// Reads until the agent closes the session.
     pub async fn wait_ended(&mut self) {
         while self.next().await.is_some() {}
     }
@@ -358,7 +358,7 @@ pub fn config(masters: &[&Master], folder: &Path) -> AgentConfig {
     }
 }
 
-/// Until the agent itself holds this.
+/// Waits until the agent's own state shows the instance in this attempt and phase.
 pub async fn wait_held(agent: &AgentHandle, number: u64, attempt: u32, phase: Phase) {
     let is_so =
         |held: &HeldInstances| held.news.get(&id(number)).and_then(progress) == Some((attempt, phase));

@@ -28,7 +28,7 @@ async fn a_secret_is_in_memory_as_long_as_its_instance_is_assigned() {
     let agent = Agent::start(config, FakeRuntime::new()).await.unwrap();
     let mut session = master.welcomed(1).await;
     let mut with_secret = assignment(1, Desired::Run);
-    // Files of other users need more rights than tests may have.
+    // Creating files for other users requires privileges that tests may not have.
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     with_secret.container.configs = vec![ConfigMount {
         config: "db_password".to_owned(),

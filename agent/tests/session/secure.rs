@@ -76,7 +76,7 @@ async fn secured() -> (Master, Keys, JoinTarget) {
     secured_by(&cluster, cluster.pin()).await
 }
 
-/// `pin`: names the cluster in the token.
+/// `pin` is the cluster pin to put in the token.
 async fn secured_by(cluster: &ClusterKey, pin: Digest) -> (Master, Keys, JoinTarget) {
     let acceptor = TlsAcceptor::from(ApiServer::new(cluster, &[], SystemTime::now()).unwrap().nodes);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -102,7 +102,7 @@ async fn start(folder: &Path, join: Option<JoinTarget>) -> AgentHandle {
     Agent::start(AgentConfig { join, ..config(&[], folder) }, FakeRuntime::new()).await.unwrap()
 }
 
-/// Joins, and ends the agent again.
+/// Starts an agent, waits until it has joined, and stops it.
 async fn joined(master: &mut Master, keys: &Keys, target: &JoinTarget, folder: &Path) {
     let agent = start(folder, Some(target.clone())).await;
     let _session = master.welcomed(1).await;

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 use super::scripted::{Master, Session, VolumeTaskStream, assignment, cluster, config, id, within};
 
-/// A process that gives no answer, and says which one it is.
+/// A script that writes its pid to a file and never responds.
 const ENDLESS: &str = "#!/bin/sh\necho $$ >\"${0%/*}/pid\"\nexec /bin/sleep 1000\n";
 
 /// An agent with one instance that has the volume `data`.
@@ -30,7 +30,7 @@ struct Site {
     engine: FakeRuntime,
     agent: AgentHandle,
     folder: TempDir,
-    /// Of the volume.
+    /// The volume's directory.
     data: PathBuf,
 }
 
@@ -51,7 +51,7 @@ fn program(words: &[&str]) -> v1::ContainerProgram {
 }
 
 impl Site {
-    /// `script` takes the place of `skein-volumes`.
+    /// If set, `script` replaces `skein-volumes`.
     async fn start(script: Option<&str>) -> Self {
         let (mut master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
         let engine = FakeRuntime::new();
@@ -250,7 +250,7 @@ async fn a_copy_that_is_interrupted_leaves_no_volume() {
     site.agent.stop().await;
     assert!(!new.exists(), "an agent that stops removes it");
 
-    // What agents leave that are killed. A container has written into one of the volumes since.
+    // Simulate the leftovers of a killed agent. A container has since written to one of the volumes.
     let used = site.engine.create_volume(owner, "used", None).await.unwrap();
     fs::write(used.join("file"), "new").unwrap();
     let unused = site.engine.create_volume(owner, "new", None).await.unwrap();

@@ -35,7 +35,7 @@ pub(crate) fn volumes(
     folders(access, &snapshots::tags(replica), replica, volumes)
 }
 
-/// Saves volumes for copies of them, which belong to no replica.
+/// Saves volumes for a copy. The snapshot does not belong to any replica.
 pub(crate) fn copy(access: &Access, node: String, volumes: Vec<VolumeFolder>) -> Result<Backup, String> {
     folders(access, snapshots::COPY, &Replica { node, ..Replica::default() }, volumes)
 }
@@ -54,11 +54,11 @@ fn folders(
     save(access, tags, replica, &source, &paths, ParentOptions::default())
 }
 
-/// Saves what the agent sends as one file.
+/// Saves the data that the agent streams as a single file.
 pub(crate) fn content(access: &Access, replica: &Replica) -> Result<Backup, String> {
     let path = snapshots::content_path(replica);
     let source = ContentSource { path: path.clone(), problems: access.problems.clone() };
-    // Without a parent: rustic compares size and times of the file, and content that arrives has none.
+    // Do not use a parent snapshot: rustic detects changes by size and timestamps, and streamed data has neither.
     let parent = ParentOptions::default().force(true);
     save(access, &snapshots::content_tags(replica), replica, &source, &[path], parent)
 }

@@ -23,13 +23,13 @@ use ureq::{
 
 pub(crate) const SCHEME: &str = "s3://";
 const REGION: &str = "us-east-1";
-/// How long a signed request can be used. Servers accept clocks that differ by this.
+/// How long a signed request is valid. Servers tolerate the same amount of clock skew.
 const VALID_FOR: Duration = Duration::from_secs(15 * 60);
-/// Time for a call that moves no data.
+/// The timeout for a call that transfers no data.
 const LATENCY: Duration = Duration::from_secs(20);
-/// A transfer with fewer bytes per second is given up.
+/// The minimum transfer rate in bytes per second. Slower transfers time out.
 const SLOWEST: u64 = 128 * 1024;
-/// Pauses before a failed call is repeated. A backup of hours must survive the restart of a server.
+/// The backoff before each retry. A backup that takes hours must survive a server restart.
 const PAUSES: [Duration; 5] = [
     Duration::from_secs(1),
     Duration::from_secs(2),
@@ -37,9 +37,9 @@ const PAUSES: [Duration; 5] = [
     Duration::from_secs(10),
     Duration::from_secs(30),
 ];
-/// One page of a list has up to 1,000 names.
+/// The size limit for one page of a listing, which has up to 1,000 keys.
 const PAGE_BYTES: u64 = 8 * 1024 * 1024;
-/// An error message always fits.
+/// Large enough for any error response.
 const SMALL: u64 = 64 * 1024;
 
 /// Cheap to clone.
@@ -50,7 +50,7 @@ struct Access {
     location: String,
     address: Address,
     credentials: Credentials,
-    /// What the names of its files begin with in the bucket: the folder with a `/`, or nothing.
+    /// The key prefix of the repository's files: either empty or ending with `/`.
     prefix: String,
     http: Agent,
     /// The key of a repository that this process creates.
@@ -73,12 +73,12 @@ struct Object {
     size: u64,
 }
 
-/// What a request has beside its address.
+/// The parts of a request other than its method and URL.
 #[derive(Default)]
 struct Extra<'a> {
     header: Option<(&'a str, String)>,
     body: Bytes,
-    /// The largest answer that is expected.
+    /// The maximum expected response size.
     answer: u64,
 }
 
@@ -99,7 +99,7 @@ impl Bucket {
             "" => format!("https://s3.{region}.amazonaws.com/"),
             endpoint => format!("{endpoint}/"),
         };
-        // With the name in the path, and not in the host, because all servers understand that.
+        // Use path-style URLs, because all servers support them.
         let address = endpoint.parse().ok().filter(|url: &url::Url| url.has_host());
         let address = address.and_then(|url| Address::new(url, UrlStyle::Path, name.to_owned(), region).ok());
         Ok(Self(Arc::new(Access {
@@ -149,7 +149,7 @@ impl Access {
         let (mut found, mut next) = (Vec::new(), None::<String>);
         loop {
             let url = || {
-                // A list is a GET of the bucket itself.
+                // A listing is a GET request for the bucket itself.
                 let mut list = self.address.get_object(Some(&self.credentials), "");
                 let query = list.query_mut();
                 query.insert("list-type", "2");
@@ -176,7 +176,7 @@ impl Access {
     fn write(&self, kind: FileType, id: &Id, body: Bytes) -> io::Result<()> {
         let name = self.name(kind, id);
         let url = || self.address.put_object(Some(&self.credentials), &name).sign(VALID_FOR);
-        // Of several nodes that create a repository at the same time, the first one wins.
+        // If several nodes create a repository concurrently, the first one wins.
         let header = (kind == FileType::Config).then(|| ("if-none-match", "*".to_owned()));
         let written = self.call(&Method::PUT, url, &Extra { header, body, answer: SMALL }).map(drop);
         let mut new_key = self.new_key.lock().unwrap_or_else(PoisonError::into_inner);
@@ -201,7 +201,7 @@ impl Access {
         }
     }
 
-    /// Sends a request, and repeats it after a pause while that may help. `url` signs it anew each time.
+    /// Sends a request, and retries transient failures with backoff. `url` signs the request again for each attempt.
     fn call(&self, method: &Method, url: impl Fn() -> url::Url, extra: &Extra<'_>) -> io::Result<Bytes> {
         let mut pauses = PAUSES.iter();
         loop {
@@ -215,7 +215,7 @@ impl Access {
         }
     }
 
-    /// Returns the body of the answer, or an error and whether it may pass.
+    /// Returns the response body, or an error and whether it is transient.
     fn send(&self, method: &Method, url: &url::Url, extra: &Extra<'_>) -> Result<Bytes, (io::Error, bool)> {
         let failed = |error: ureq::Error| (io::Error::other(error.to_string()), true);
         let mut request = Request::builder().method(method).uri(url.as_str());
@@ -247,7 +247,7 @@ impl Access {
 }
 
 impl Page {
-    /// `None` if this is something else, such as the page of a web server.
+    /// Returns `None` if the body is not a bucket listing, such as a web page.
     fn read(body: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(body).ok().filter(|text| text.contains("<ListBucketResult"))?;
         quick_xml::de::from_str(text).ok()

@@ -12,7 +12,7 @@ use rustic_core::{ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResul
 
 use crate::{explain::explain, problems::Problems};
 
-/// Returns when the agent agrees to save the backup, or why there will be none.
+/// Blocks until the agent confirms that the backup may be saved, or returns why it may not.
 pub(crate) type Consent = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 pub(crate) struct Checked {
@@ -78,7 +78,7 @@ impl WriteBackend for Checked {
             })?;
         }
         let written = self.files.write_bytes(kind, id, cacheable, bytes);
-        // If this fails, another node may have created the repository, which is no problem.
+        // If writing the config fails, another node may have created the repository, which is harmless.
         if kind == FileType::Config { written } else { self.noted(written) }
     }
 

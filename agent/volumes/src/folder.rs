@@ -17,11 +17,11 @@ use rustic_core::{
 };
 use rustix::fs::{FlockOperation, flock};
 
-/// A lock of this file is held while the repository is created or pruned. restic ignores it.
+/// This file is locked while the repository is created or pruned. restic ignores it.
 const LOCK: &str = "skein.lock";
-/// The end of the names of unfinished files.
+/// The suffix of temporary files.
 const UNFINISHED: &str = "-tmp";
-/// An older unfinished file was left by a process that was stopped.
+/// A temporary file older than this was left behind by a process that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone)]
@@ -49,12 +49,12 @@ impl Folder {
     /// is closed, even if the process is killed.
     pub(crate) fn lock(&self) -> io::Result<File> {
         let file = File::options().create(true).truncate(false).write(true).open(self.0.join(LOCK))?;
-        // A file system without locks, such as some FUSE ones, works like an object store.
+        // A file system without locks, such as some FUSE file systems, is treated like an object store.
         let _ = flock(&file, FlockOperation::LockExclusive);
         Ok(file)
     }
 
-    /// Removes files that killed processes have left.
+    /// Removes temporary files that killed processes left behind.
     pub(crate) fn remove_abandoned(&self) -> io::Result<()> {
         for kind in ALL_FILE_TYPES {
             for folder in self.folders(kind)? {
@@ -70,7 +70,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Every folder that has files of this kind.
+    /// Returns every directory that holds files of this kind.
     fn folders(&self, kind: FileType) -> io::Result<Vec<PathBuf>> {
         let folder = self.0.join(kind.dirname());
         match kind {
@@ -124,7 +124,7 @@ impl Folder {
             let _ = fs::remove_file(&unfinished);
             return Err(error);
         }
-        // Some network file systems cannot sync folders, and need not.
+        // Some network file systems cannot sync directories, and do not need to.
         let _ = File::open(folder).and_then(|folder| folder.sync_all());
         Ok(())
     }
@@ -134,7 +134,7 @@ fn entries(folder: &Path) -> io::Result<Vec<fs::DirEntry>> {
     fs::read_dir(folder)?.collect()
 }
 
-/// Another node may remove a file while this one lists them.
+/// Maps `NotFound` to `None`, because another node may remove a file during a listing.
 fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     match done {
         Ok(value) => Ok(Some(value)),
@@ -143,7 +143,7 @@ fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// No file of a repository reaches 4 GiB.
+/// Repository files are always smaller than 4 GiB.
 fn size(found: &fs::Metadata) -> u32 {
     u32::try_from(found.len()).unwrap_or(u32::MAX)
 }

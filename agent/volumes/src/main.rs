@@ -27,9 +27,9 @@ use crate::repository::Access;
 
 /// `EX_USAGE`.
 const WRONG_USAGE: u8 = 64;
-/// How much other processes are preferred, from 0 to 19.
+/// The nice value, from 0 to 19. A higher value yields more to other processes.
 const NICENESS: i32 = 10;
-/// Containers have 0 and the agent -500; the highest is stopped first.
+/// Containers have 0 and the agent has -500. The OOM killer picks the highest score first.
 const OOM_SCORE: &str = "500";
 
 fn main() -> ExitCode {
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
             return WRONG_USAGE.into();
         }
     }
-    // Without these, a backup only competes more with the containers of the node.
+    // Failures are harmless: the backup only competes more with the node's containers.
     let _ = rustix::process::nice(NICENESS);
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     let (last, code) = match pipe::task().and_then(perform) {
@@ -59,7 +59,7 @@ fn perform(Task { repository, work }: Task) -> Result<Vec<Backup>, String> {
     if let Work::BackUp { replica, volumes } = &work
         && volumes.is_empty()
     {
-        // The content itself says when it is complete.
+        // No separate confirmation is needed, because the data stream has its own end marker.
         let access = Access::new(repository, Box::new(|| Ok(())))?;
         return backup::content(&access, replica).map(only);
     }

@@ -18,15 +18,15 @@ use rustic_core::{
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, mknodat, utimensat};
 use serde_json::{Value, json};
 
-/// Bits of a mode as Go and restic number them, and as Linux does.
+/// The setuid, setgid and sticky bits, as (Go and restic, Linux) pairs.
 const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
 const PERMISSIONS: u32 = 0o777;
 const NANOS: i128 = 1_000_000_000;
-/// Attributes that belong to the content. All others are labels of this machine's kernel: they are saved, and restored
-/// as far as the kernel allows.
+/// Prefixes of extended attributes that are part of the content. All others are labels specific to this machine's
+/// kernel: they are saved, and restored on a best-effort basis.
 const OWN_ATTRIBUTES: [&str; 2] = ["user.", "system.posix_acl_"];
 
-/// Describes a file without its content.
+/// Returns a file's metadata as a restic node.
 pub(crate) fn describe(path: &Path, name: &OsStr, found: &fs::Metadata) -> io::Result<Node> {
     let kind = found.file_type();
     let (node_type, type_bits) = if kind.is_dir() {
@@ -77,7 +77,7 @@ fn time(seconds: i64, nanos: i64) -> Option<Timestamp> {
     Timestamp::from_nanosecond(i128::from(seconds) * NANOS + i128::from(nanos)).ok()
 }
 
-/// Returns the extended attributes as restic writes them: rustic does not export their type.
+/// Returns the extended attributes in restic's JSON format, because rustic does not export their type.
 fn attributes(path: &Path) -> io::Result<Value> {
     let names = match xattr::list(path) {
         Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(json!([])),
@@ -106,14 +106,14 @@ pub(crate) fn create_special(path: &Path, node: &Node) -> io::Result<()> {
     }
 }
 
-/// Sets owner, mode, attributes and times. Everything that changes the file must have happened before.
+/// Sets the owner, mode, attributes and timestamps. Call it only after all other changes to the file.
 pub(crate) fn apply(path: &Path, node: &Node) -> io::Result<()> {
     let meta = &node.meta;
     lchown(path, meta.uid, meta.gid)?;
     if let Some(mode) = meta.mode
         && !node.is_symlink()
     {
-        // After the owner, because a change of owner removes the special bits.
+        // Set after the owner, because `chown` clears the special bits.
         fs::set_permissions(path, fs::Permissions::from_mode(from_go(mode)))?;
     }
     for attribute in &meta.extended_attributes {

@@ -21,7 +21,7 @@ const ABANDONED: i32 = 1;
 pub(crate) fn task() -> Result<Task, String> {
     let line = read_line().map_err(|error| format!("no task from the agent: {error}"))?;
     serde_json::from_str(&line).map_err(|error| {
-        // The text of the task contains a password.
+        // Report only the position, because the task contains a password.
         format!(
             "the task cannot be read (column {}): skein-agent and skein-volumes must have the same version",
             error.column()
@@ -35,7 +35,7 @@ pub(crate) fn send(message: &FromProcess) -> io::Result<()> {
     output.flush()
 }
 
-/// Content of a backup that the agent reads.
+/// Streams backup data to the agent.
 pub(crate) struct Outgoing;
 
 impl Write for Outgoing {
@@ -70,10 +70,10 @@ fn read_message() -> io::Result<ToProcess> {
     Ok(serde_json::from_str(&read_line()?)?)
 }
 
-/// Content for a backup that the agent sends.
+/// Reads the backup data that the agent streams.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
-    /// Bytes left of the current part.
+    /// The bytes remaining in the current chunk.
     left: usize,
     has_ended: bool,
 }
@@ -88,7 +88,7 @@ impl Read for Incoming {
         }
         let room = buffer.len().min(self.left);
         if room == 0 {
-            // Reading nothing from stdin would wait for its next byte.
+            // A zero-length read from stdin would block until the next byte arrives.
             return Ok(0);
         }
         let size = io::stdin().read(&mut buffer[..room])?;

@@ -8,20 +8,20 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Cheap to clone; clones share what was found.
+/// Cheap to clone; clones share the recorded errors.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Problems(Arc<Mutex<Found>>);
 
 #[derive(Debug, Default)]
 struct Found {
     first: Option<String>,
-    /// Files that cannot be read, and the first of them.
+    /// The number of unreadable files. `example` describes the first.
     unreadable: u64,
     example: String,
 }
 
 impl Problems {
-    /// The repository or the agent fails, so it is of no use to continue.
+    /// Records a fatal error from the repository or the agent.
     pub(crate) fn note(&self, reason: String) {
         self.lock().first.get_or_insert(reason);
     }
@@ -38,7 +38,7 @@ impl Problems {
         }
     }
 
-    /// Whether it is of no use to read further files.
+    /// Whether a fatal error has occurred, so that reading more files is pointless.
     pub(crate) fn are_final(&self) -> bool {
         self.lock().first.is_some()
     }

@@ -18,7 +18,7 @@ use crate::pipe;
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// Cheap to clone; clones count together.
+/// Cheap to clone; clones share the counters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress(Arc<Counters>);
 
@@ -63,7 +63,7 @@ impl Progress {
     }
 }
 
-/// rustic counts several things, and only bytes are of interest.
+/// rustic reports several kinds of progress, of which only bytes are used.
 impl ProgressBars for Progress {
     fn progress(&self, kind: ProgressType, _prefix: &str) -> rustic_core::Progress {
         match kind {

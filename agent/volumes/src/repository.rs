@@ -22,7 +22,7 @@ use crate::{
 
 pub(crate) type Repository<S = OpenStatus> = rustic_core::Repository<S>;
 
-/// A node that creates a repository in a bucket writes its key first, and has finished after this time.
+/// The time that a node may take to finish creating a repository in a bucket after it has written its key.
 const CREATED_WITHIN: Duration = Duration::from_secs(30);
 
 /// A repository that may not exist yet.
@@ -35,7 +35,7 @@ pub(crate) struct Access {
     files: Arc<dyn WriteBackend>,
 }
 
-/// Where the files of a repository are.
+/// Where a repository is stored.
 enum Place {
     Folder(Folder),
     Bucket(Bucket),
@@ -74,7 +74,7 @@ impl Access {
         })
     }
 
-    /// Explains an error. If rustic went on after an earlier one, that is the cause.
+    /// Formats an error. If rustic continued after an earlier error, that one is reported as the cause.
     pub(crate) fn explain(&self, error: &RusticError) -> String {
         self.problems.check().err().unwrap_or_else(|| explain(&self.location, error))
     }
@@ -105,7 +105,7 @@ impl Access {
         })
     }
 
-    /// Removes files that killed processes have left. Others still work if this fails.
+    /// Removes temporary files that killed processes left behind. A failure does not affect other operations.
     pub(crate) fn remove_abandoned(&self) {
         let Place::Folder(folder) = &self.place else { return };
         if let Err(error) = folder.remove_abandoned() {
@@ -140,14 +140,14 @@ impl Access {
                 return Ok(found);
             }
         }
-        // A process that was killed while it created the repository left its key, which opens nothing.
+        // These keys are useless: they were left by a process that was killed while creating the repository.
         for key in keys {
             self.files.remove(FileType::Key, &key, false)?;
         }
         let created =
             self.closed()?.init(&self.credentials, &KeyOptions::default(), &ConfigOptions::default());
         match created {
-            // In a bucket, another node may have been faster.
+            // In a bucket, another node may have won the race.
             Err(error) => self.find()?.ok_or(error),
             created => created,
         }

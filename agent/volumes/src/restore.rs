@@ -36,9 +36,9 @@ use crate::{
     snapshots,
 };
 
-/// Files that are written at the same time. Small ones mostly wait for the repository.
+/// The number of files written concurrently. Small files mostly wait for the repository.
 const FILES_AT_ONCE: usize = 8;
-/// The size of the holes that are kept, as in most file systems.
+/// The granularity of holes in sparse files: the block size of most file systems.
 const HOLE: usize = 4096;
 
 type Indexed = Repository<IndexedFullStatus>;
@@ -102,7 +102,7 @@ fn failed(path: &Path, error: impl Display) -> String {
     format!("{} cannot be restored: {error}", path.display())
 }
 
-/// Restores a folder with several threads.
+/// Restores a directory using several threads.
 fn restore(
     repository: &Indexed,
     progress: &Progress,
@@ -142,7 +142,7 @@ fn restore(
         let ended = threads.into_iter().map(|thread| {
             thread.join().unwrap_or_else(|_| Err(failed(folder, "a skein-volumes thread failed")))
         });
-        // Each thread has ended before the first error is returned.
+        // Join all threads before returning the first error.
         ended.collect::<Vec<_>>().into_iter().collect::<Result<(), String>>()
     })?;
     tree.into_inner().unwrap_or_else(PoisonError::into_inner).finish()
@@ -161,15 +161,15 @@ fn write(repository: &Indexed, progress: &Progress, path: &Path, file: &Node) ->
     Ok(())
 }
 
-/// What is left of a folder in the backup.
+/// The remaining entries of the directory that is being restored.
 struct Tree<I> {
     folder: PathBuf,
     entries: I,
-    /// Folders get their times when all is in them.
+    /// Directories, whose timestamps are set after all their entries have been created.
     folders: Vec<(PathBuf, Node)>,
-    /// The first name of each file with several names, by device and inode.
+    /// The first path of each hard-linked file, by device and inode.
     originals: HashMap<(u64, u64), PathBuf>,
-    /// First and other names of files.
+    /// The hard links to create, as (original, link) pairs.
     links: Vec<(PathBuf, PathBuf)>,
 }
 
@@ -203,7 +203,7 @@ impl<I: Iterator<Item = RusticResult<(PathBuf, Node)>>> Tree<I> {
         Ok(None)
     }
 
-    /// Returns the earlier name of the same file.
+    /// Returns the path of an earlier hard link to the same file.
     fn original(&mut self, path: &Path, node: &Node) -> Option<PathBuf> {
         let meta = &node.meta;
         if meta.links < 2 || meta.device_id == 0 {
@@ -228,7 +228,7 @@ impl<I: Iterator<Item = RusticResult<(PathBuf, Node)>>> Tree<I> {
     }
 }
 
-/// Writes a file from its beginning, and leaves holes where it is zero.
+/// Writes a file sequentially, leaving holes in place of zero blocks.
 struct Sparse {
     file: File,
     end: u64,

@@ -23,13 +23,13 @@ use crate::repository::{Access, Repository};
 
 const SERVICE: &str = "service=";
 const SLOT: &str = "replica=";
-/// The backup is the output of a program.
+/// The tag of a backup that contains a command's output.
 const CONTENT: &str = "dump";
-/// The snapshot exists only while a volume is copied. The name must be one that no user chooses.
+/// The tag of a snapshot that exists only while a volume is copied. It must not collide with a user's tag.
 pub(crate) const COPY: &str = "skein-volume-copy";
-/// Seconds that a copy may take. What is older was left by a master that stopped.
+/// The maximum duration of a copy, in seconds. Older copies were left behind by a master that stopped.
 const COPIED_WITHIN: i64 = 48 * 3600;
-/// Hours for which unused data stays usable: a copy is often made again, and so is a backup that has failed.
+/// How many hours unreferenced data stays reusable, because copies and failed backups are often retried.
 const REUSED_WITHIN: i64 = 24;
 
 pub(crate) fn tags(Replica { service, slot, .. }: &Replica) -> String {
@@ -100,7 +100,7 @@ pub(crate) fn list(access: &Access, service: Option<&str>, slot: Option<u32>) ->
     Ok(backups)
 }
 
-/// Returns the backups that are left of the service.
+/// Applies the retention policy, and returns the service's remaining backups.
 pub(crate) fn prune(access: &Access, service: &str, keep: Keep) -> Result<Vec<Backup>, String> {
     let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
     let _turn = access.lock()?;
@@ -128,7 +128,7 @@ pub(crate) fn delete_copy(access: &Access, id: &str) -> Result<(), String> {
     deleted().map_err(|error| access.explain(&error))
 }
 
-/// Returns the copy with this id, and those that cannot be under way any more.
+/// Returns the copy with this id, and copies that are too old to still be in progress.
 fn ended_copies(snapshots: &[SnapshotFile], id: Option<&str>, now: &Zoned) -> Vec<SnapshotId> {
     let age = |copy: &SnapshotFile| now.timestamp().as_second() - copy.time.timestamp().as_second();
     let copies = snapshots.iter().filter(|snapshot| snapshot.tags.contains(COPY));
@@ -146,7 +146,7 @@ fn unneeded(snapshots: Vec<SnapshotFile>, service: &str, keep: Keep) -> RusticRe
         else {
             continue;
         };
-        // The instances of a global service have other data on each node.
+        // A global service has different data on each node.
         let node = if replica.slot == 0 { replica.node } else { String::new() };
         replicas.entry((replica.slot, node)).or_default().push(snapshot);
     }

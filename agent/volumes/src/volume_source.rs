@@ -46,21 +46,21 @@ impl ReadSource for VolumeSource {
     }
 }
 
-/// All files below some folders.
+/// A depth-first walk over several directories.
 struct Walk {
-    /// From the root to the current folder.
+    /// The stack of directories, from the root to the current one.
     open: Vec<Level>,
 }
 
 struct Level {
-    /// Where the folder is in the backup.
+    /// The directory's path in the backup.
     path: PathBuf,
-    /// What is left of it: names, and where the files are on this machine.
+    /// The remaining entries, each with its name and local path.
     names: vec::IntoIter<(OsString, PathBuf)>,
 }
 
 impl Iterator for Walk {
-    /// The path in the backup; the path on this machine and what it is.
+    /// The path in the backup, then the local path and its metadata.
     type Item = (PathBuf, Result<(PathBuf, fs::Metadata), (PathBuf, io::Error)>);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -143,7 +143,7 @@ impl ReadSourceOpen for VolumeFile {
     fn open(self) -> RusticResult<Self::Reader> {
         let Self { path, size, problems } = self;
         match File::open(&path) {
-            // A log that grows is saved as long as it was when it was listed.
+            // A growing file, such as a log, is saved only up to the size that it had when it was listed.
             Ok(file) => Ok(Watched { reader: file.take(size), path, problems }),
             Err(error) => {
                 problems.unreadable(&path, &error);
@@ -153,7 +153,7 @@ impl ReadSourceOpen for VolumeFile {
     }
 }
 
-/// Notes errors of a reader, which rustic would only log.
+/// Records read errors, which rustic would only log.
 pub(crate) struct Watched<R> {
     pub(crate) reader: R,
     pub(crate) path: PathBuf,

@@ -58,7 +58,7 @@ impl Rig {
         self.known.send_replace(Arc::new(BTreeMap::from([(ASKER, ServiceId::from_random(service))])));
     }
 
-    /// Returns the last number of the address; `None` = the name does not exist.
+    /// Returns the last octet of the resolved address; `None` = the name does not exist.
     async fn ask(&self, from: IpAddr, name: &str) -> Option<u8> {
         let socket = UdpSocket::bind((from, 0)).await.unwrap();
         socket.send_to(&question(name), self.at).await.unwrap();
@@ -128,7 +128,7 @@ async fn by_tcp_one_question_after_the_other_and_rubbish_ends_it() {
 #[tokio::test]
 async fn others_are_asked_and_a_loop_is_refused() {
     let rig = Rig::start().await;
-    // Another of our name servers takes the place of a resolver of the machine.
+    // One of our own name servers acts as the upstream resolver.
     let packet = question("web.");
     let answer = forward::ask_of(&[rig.at], &packet, false).await.unwrap();
     assert_eq!(last(&answer), Some(1));
@@ -155,7 +155,7 @@ async fn questions_that_arrive_while_the_agent_restarts_are_answered() {
         let key = SocketKey { part: ListeningPart::NameServer, protocol, address: at };
         (key.to_string(), socket)
     });
-    // All sockets exist, so nothing is sent there.
+    // All sockets already exist, so nothing is sent to this address.
     let manager = ServiceManager::at("@skein-test-nothing-listens");
     let sockets = SocketStore::new(manager, stored.into());
     let zone = Arc::new(ArcSwap::from_pointee(Zone::new(&[service(1, "", "web")])));
@@ -171,7 +171,7 @@ async fn questions_that_arrive_while_the_agent_restarts_are_answered() {
     serving.await.unwrap();
 }
 
-/// Answers every question by UDP with this code.
+/// Starts a resolver that responds to every UDP query with this code.
 async fn resolver(code: ResponseCode) -> (SocketAddr, JoinHandle<()>) {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let at = socket.local_addr().unwrap();

@@ -19,7 +19,7 @@ use tokio::{net, time};
 
 /// The engine chooses the port.
 pub(super) const ANY: u16 = 0;
-/// If the node's name is not resolved by then, ports are not bound to it.
+/// If the node's hostname does not resolve within this time, ports are not bound to its address.
 const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,8 +37,8 @@ impl Default for Doors {
 }
 
 impl Doors {
-    /// `node`: the address or name at which others reach it. Behind NAT that is no address of this machine, and ports
-    /// are bound to every address.
+    /// `node` is the advertised address or hostname. Behind NAT it is not a local address, so ports are bound to all
+    /// addresses.
     pub(super) async fn of(node: &str, has_services: bool) -> Self {
         let balancers = address_of(node).await;
         let mut doors = Self { balancers: balancers.unwrap_or(Ipv4Addr::UNSPECIFIED), ..Self::default() };
@@ -73,8 +73,8 @@ impl Doors {
     }
 }
 
-/// Returns the address where balancers reach this node, from the address or name that others know; `None` = the node is
-/// behind NAT, the name does not resolve, or the machine does not have the address now.
+/// Resolves the advertised address or hostname to the local address that balancers connect to; `None` = the node is
+/// behind NAT, the name does not resolve, or the machine does not currently have the address.
 pub(super) async fn address_of(node: &str) -> Option<Ipv4Addr> {
     match node.parse() {
         Ok(address) => Some(address).filter(is_here),
@@ -82,12 +82,12 @@ pub(super) async fn address_of(node: &str) -> Option<Ipv4Addr> {
     }
 }
 
-/// Whether the machine has this address now.
+/// Whether this address is currently assigned to the machine.
 pub(super) fn is_here(address: &Ipv4Addr) -> bool {
     UdpSocket::bind((*address, 0)).is_ok()
 }
 
-/// Debian resolves a machine's own name to 127.0.1.1, which other nodes cannot reach.
+/// Skips loopback addresses: Debian resolves the machine's hostname to 127.0.1.1, which other nodes cannot reach.
 async fn look_up(name: &str) -> Option<Ipv4Addr> {
     let found = time::timeout(RESOLVE_WITHIN, net::lookup_host((name, 0))).await.ok()?.ok()?;
     let addresses = found.filter_map(|found| match found.ip() {

@@ -27,15 +27,15 @@ use super::{
     labels,
 };
 
-/// The kernel takes no smaller quota.
+/// The smallest quota that the kernel accepts.
 const CPU_QUOTA_MIN_MICROS: i64 = 1000;
-/// The kernel's bounds of a weight. A container that reserves nothing gets the lowest, as in Kubernetes. The sum of the
-/// weights then follows the reservations, and each container gets what was reserved for it.
+/// The kernel's range of CPU weights. A container without a reservation gets the lowest, as in Kubernetes. The weights
+/// then add up in proportion to the reservations, so each container gets the CPU that it reserved.
 const CPU_SHARES: std::ops::RangeInclusive<i64> = 2..=262_144;
 const CPU_SHARES_PER_CORE: u64 = 1024;
-/// The driver of volumes that name none.
+/// The default volume driver.
 const LOCAL_DRIVER: &str = "local";
-/// Linux's limit of a host name is 64 bytes.
+/// Linux limits a hostname to 64 bytes.
 const LONGEST_HOSTNAME: usize = 63;
 const NDOTS: &str = "ndots:0";
 
@@ -89,10 +89,10 @@ fn host_config(owner: Owner, spec: &ContainerSpec, config: &ContainerConfig) -> 
         cpu_quota: (limit.cpu_millis > 0).then(|| cpu_quota(limit)),
         cpu_shares: Some(cpu_shares(config.resources.reservation)),
         memory: (limit.memory_bytes > 0).then(|| signed(limit.memory_bytes)),
-        // Memory and swap together, so that there is no swap on top of the limit.
+        // This limits memory plus swap, so the container cannot exceed its limit by swapping.
         memory_swap: (limit.memory_bytes > 0).then(|| signed(limit.memory_bytes)),
         pids_limit: Some(config.resources.pids.unwrap_or(DEFAULT_PIDS).into()),
-        // Otherwise the engine's own setting applies.
+        // If unset, the engine's default applies.
         init: spec.init.then_some(true),
         readonly_rootfs: Some(spec.read_only),
         cap_add: some_words(&spec.cap_add),
@@ -111,7 +111,7 @@ fn host_config(owner: Owner, spec: &ContainerSpec, config: &ContainerConfig) -> 
     }
 }
 
-/// Returns the name servers. If the spec names any, they are used instead of the agent's.
+/// Returns the name servers. Servers in the spec take precedence over the agent's.
 fn servers(spec: &ContainerSpec, resolver: Option<Ipv4Addr>) -> Vec<String> {
     match resolver {
         Some(resolver) if spec.dns.is_empty() => vec![resolver.to_string()],
@@ -119,8 +119,8 @@ fn servers(spec: &ContainerSpec, resolver: Option<Ipv4Addr>) -> Vec<String> {
     }
 }
 
-/// A name is looked up as it is before the machine's search domains are appended, so that `web` is not sent to other
-/// servers.
+/// Defaults to `ndots:0`, so that a name is tried unchanged before the machine's search domains are appended. This
+/// keeps queries for `web` from being forwarded to other servers.
 fn resolver_options(spec: &ContainerSpec, resolver: Option<Ipv4Addr>) -> Vec<String> {
     let mut options = spec.dns_options.clone();
     let says_so = options.iter().any(|option| option.starts_with("ndots:"));
@@ -152,7 +152,7 @@ fn environment(owner: Owner, config: &ContainerConfig) -> Vec<String> {
         .collect()
 }
 
-/// `web-3`; for a global service `web-<node>`. Characters that a host name cannot contain become `-`.
+/// Returns `web-3`, or `web-<node>` for a global service. Characters that are invalid in a hostname become `-`.
 fn hostname(owner: Owner, identity: &Identity) -> String {
     let place = if identity.slot == 0 { owner.node.to_string() } else { identity.slot.to_string() };
     let service: String =
@@ -180,7 +180,7 @@ fn healthcheck(check: &Healthcheck) -> HealthConfig {
     }
 }
 
-/// Zero keeps the engine's default; it refuses anything else below a millisecond.
+/// Zero selects the engine's default. The engine rejects any other value below a millisecond.
 fn nanos(duration: Duration) -> i64 {
     if duration.is_zero() {
         return 0;
@@ -199,7 +199,7 @@ fn mount(owner: Owner, mount: &Mount) -> EngineMount {
         source: some_text(&mount.source),
         target: Some(mount.target.clone()),
         read_only: Some(mount.read_only),
-        // From API 1.42 on the engine refuses options of another kind.
+        // Since API 1.42, the engine rejects options that belong to another mount type.
         bind_options: of_kind(MountKind::Bind).and_then(bind_options),
         volume_options: of_kind(MountKind::Volume)
             .and_then(|options| volume_options(owner, &mount.source, options)),
@@ -213,7 +213,7 @@ fn bind_options(options: &MountOptions) -> Option<MountBindOptions> {
     Some(MountBindOptions { propagation, ..MountBindOptions::default() })
 }
 
-/// A volume with a name outlives its container. If it is created now, its labels say whose it is.
+/// A named volume outlives its container. If it is created now, it is labeled with its owner.
 fn volume_options(owner: Owner, name: &str, options: &MountOptions) -> Option<MountVolumeOptions> {
     let has_driver = !options.driver.is_empty() || !options.driver_options.is_empty();
     let is_plain = !options.no_copy && options.subpath.is_empty() && options.labels.is_empty();
@@ -270,7 +270,7 @@ fn some_words(words: &[String]) -> Option<Vec<String>> {
     (!words.is_empty()).then(|| words.to_vec())
 }
 
-/// Read-only, whatever user the process runs as.
+/// The mount is read-only, regardless of the user that the process runs as.
 fn file(file: &FileMount) -> EngineMount {
     EngineMount {
         typ: Some(MountType::BIND),

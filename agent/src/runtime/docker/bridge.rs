@@ -9,10 +9,10 @@ use std::{fs, path::Path};
 
 /// The bridge of the network that containers are connected to.
 const BRIDGE: &str = "/sys/class/net/docker0";
-/// `NET_ADDR_SET`: the address was set explicitly, so it stays (Linux, Documentation/ABI/testing/sysfs-class-net).
+/// `NET_ADDR_SET`: the address was set explicitly, so it is stable (Linux, Documentation/ABI/testing/sysfs-class-net).
 const SET: &str = "3";
 
-/// Warns if the address changes with the containers.
+/// Logs a warning if the bridge's MAC address can change when containers are added or removed.
 pub(super) fn check() {
     if is_loose(Path::new(BRIDGE)) {
         tracing::warn!(

@@ -9,7 +9,7 @@ use bollard::errors::Error as BollardError;
 
 use super::super::RuntimeError;
 
-/// Longer answers are cut: they end in reports that travel through the log.
+/// Longer messages are truncated, because they become part of reports that are replicated through the log.
 const LONGEST_MESSAGE: usize = 512;
 
 /// A failed call, before its meaning for the caller is known.
@@ -26,7 +26,8 @@ pub(super) enum CallError {
     Unreadable(String),
 }
 
-/// Parts of messages by an engine that is shutting down. It can do nothing now, so this does not concern the call.
+/// Substrings of errors from an engine that is shutting down. Every call fails then, so the error is not specific to
+/// this one.
 const GOING_DOWN: &[&str] = &[
     "shutting down",
     "transport is closing",
@@ -41,11 +42,11 @@ const GOING_DOWN: &[&str] = &[
     "code = unavailable",
 ];
 
-/// Parts of messages about a start that cannot succeed here while another process or container uses the port.
+/// Substrings of errors about a host port that another process or container is using.
 const PORT_TAKEN: &[&str] =
     &["port is already allocated", "address already in use", "ports are not available"];
 
-/// Parts of answers about mounts that this node cannot make.
+/// Substrings of errors about mounts that cannot be set up on this node.
 const BAD_MOUNT: &[&str] = &[
     "invalid mount config",
     "bind source path does not exist",
@@ -61,7 +62,7 @@ impl CallError {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
     }
 
-    /// For a call that only reads: an engine that fails at it is not healthy.
+    /// Classifies the error of a read-only call. An engine that fails such a call is unhealthy.
     pub(super) fn on_read(self, id: &str) -> RuntimeError {
         match self {
             Self::Refused { status: 404, .. } => RuntimeError::NotFound(id.to_owned()),
@@ -75,13 +76,14 @@ impl CallError {
             Self::Refused { status: 404, message } if message.to_lowercase().contains("image") => {
                 RuntimeError::Image { image: image.to_owned(), reason: message }
             }
-            // If the engine refuses a parameter, or cannot find it (a driver, a network), a retry would not help.
+            // If the engine rejects a parameter or cannot find what it refers to (a driver, a network), a retry would
+            // not help.
             Self::Refused { status: 400 | 404, message } => RuntimeError::Rejected(message),
             other => other.otherwise(),
         }
     }
 
-    /// For start, stop and remove.
+    /// Classifies the error of a start, stop or remove call.
     pub(super) fn on_change(self, id: &str) -> RuntimeError {
         match self {
             Self::Refused { status: 404, message } if message.contains("No such container") => {
@@ -120,8 +122,8 @@ impl CallError {
     }
 }
 
-/// Removes the useless beginning of `driver failed programming external connectivity on endpoint skein-web-1-… (59f4…):
-/// Bind for 0.0.0.0:80 failed: port is already allocated`.
+/// Strips the uninformative prefix from `driver failed programming external connectivity on endpoint skein-web-1-…
+/// (59f4…): Bind for 0.0.0.0:80 failed: port is already allocated`.
 fn without_endpoint(message: &str) -> &str {
     match message.split_once("): ") {
         Some((before, after)) if before.contains("on endpoint") => after,
@@ -135,7 +137,7 @@ impl From<BollardError> for CallError {
             BollardError::DockerResponseServerError { status_code, message } => {
                 Self::Refused { status: status_code, message: shortened(message) }
             }
-            // Only a pull can answer 200 and fail later in the stream.
+            // Only a pull can respond with 200 and fail later in the stream.
             BollardError::DockerStreamError { error } => {
                 Self::Refused { status: 500, message: shortened(error) }
             }
@@ -148,7 +150,7 @@ impl From<BollardError> for CallError {
     }
 }
 
-/// Returns the reason (`Connection refused`) without the client's layers around it.
+/// Returns the root cause (`Connection refused`) without the client's wrapper errors.
 fn root(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {

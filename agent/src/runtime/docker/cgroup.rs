@@ -22,7 +22,7 @@ use crate::kernel_stats::{Stalls, fields, network};
 const ROOT: &str = "/sys/fs/cgroup";
 const CONTAINER_ID_LENGTH: usize = 64;
 
-/// The kernel's two versions of control groups, at their usual mount points.
+/// The cgroup version, assuming the usual mount points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Version {
     /// One hierarchy per controller (even if a v2 hierarchy also exists: "hybrid" mode).
@@ -30,7 +30,7 @@ enum Version {
     Two,
 }
 
-/// Blocks for some 0.1 ms.
+/// Blocks for about 0.1 ms.
 pub(super) fn sample(id: &str) -> Option<ContainerSample> {
     sample_below(Path::new(ROOT), Path::new("/proc"), id)
 }
@@ -53,12 +53,12 @@ fn sample_below(root: &Path, processes: &Path, id: &str) -> Option<ContainerSamp
     })
 }
 
-/// Returns what the group used, and the processes in it.
+/// Returns the cgroup's counters and its process list.
 fn version_one(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
     let file = |controller: &str, name: &str| read(root.join(controller).join(group).join(name));
     let nanos = number(&file("cpuacct", "cpuacct.usage")?)?;
     let usage = number(&file("memory", "memory.usage_in_bytes")?)?;
-    // `total_…` sums the groups below it too, as the usage does.
+    // The `total_…` fields include child cgroups, as the usage does.
     let parts = ["total_inactive_file", "total_cache", "total_rss"];
     let members = file("cpuacct", "cgroup.procs")?;
     let sample = ContainerSample {
@@ -69,7 +69,7 @@ fn version_one(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
         disk: file("blkio", "blkio.throttle.io_service_bytes_recursive").map(|text| disk_one(&text)),
         pids: file("pids", "pids.current").as_deref().and_then(number),
         oom_kills: file("memory", "memory.oom_control").and_then(|text| fields(&text, ["oom_kill"])[0]),
-        // Used if there is a v2 tree beside the others and the engine uses it.
+        // Available in hybrid mode, if the engine uses the v2 hierarchy.
         stalls: Stalls::read(|resource| file("unified", &format!("{resource}.pressure"))),
         ..ContainerSample::default()
     };
@@ -100,14 +100,14 @@ fn memory(usage: u64, [inactive_file, file_cache, anonymous]: [Option<u64>; 3]) 
     Some(MemoryLevels { usage, working_set: usage.saturating_sub(inactive_file?), file_cache, anonymous })
 }
 
-/// `unit`: nanoseconds in what `time` counts.
+/// `time` is the name of the throttled time field, and `unit` is its unit in nanoseconds.
 fn throttling(text: &str, time: &str, unit: u64) -> Option<Throttling> {
     let [periods, throttled_periods, time] = fields(text, ["nr_periods", "nr_throttled", time]);
     let time = Duration::from_nanos(time?.saturating_mul(unit));
     Some(Throttling { periods: periods?, throttled_periods: throttled_periods?, time })
 }
 
-/// `254:0 Read 4096`, for each device and kind.
+/// Sums lines such as `254:0 Read 4096`, one per device and operation.
 fn disk_one(text: &str) -> DiskBytes {
     let sum = |kind: &str| {
         let of_kind = text.lines().filter_map(|line| line.split_once(kind));
@@ -116,7 +116,7 @@ fn disk_one(text: &str) -> DiskBytes {
     DiskBytes { read: sum(" Read "), written: sum(" Write ") }
 }
 
-/// `254:0 rbytes=4096 wbytes=0 …`, for each device; nothing for a group that used none.
+/// Sums lines such as `254:0 rbytes=4096 wbytes=0 …`, one per device. The file is empty if the cgroup did no I/O.
 fn disk_two(text: &str) -> DiskBytes {
     let words = || text.split_ascii_whitespace();
     let sum = |kind: &str| words().filter_map(|word| number(word.strip_prefix(kind)?)).sum();

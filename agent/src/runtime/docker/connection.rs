@@ -28,25 +28,25 @@ use tokio::{
 use super::{bridge, call_error::CallError};
 
 const CREDENTIALS: &str = "x-registry-auth";
-/// Far above our own limits, which also cover the body.
+/// Far longer than our own timeouts, which also cover the response body.
 const BOLLARD_TIMEOUT_SECONDS: u64 = 7 * 24 * 3600;
 
-/// `--docker-host` names no engine that the agent can connect to.
+/// `--docker-host` is not a supported engine address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid Docker host: use unix:///path/to/docker.sock or tcp://host:port")]
 pub struct InvalidHost(pub String);
 
-/// How long calls may take.
+/// The timeouts of engine calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// For a call that only reads.
+    /// For read-only calls.
     pub read: Duration,
-    /// For create and remove. A stop has this in addition to its grace period.
+    /// For create and remove. A stop gets this much time in addition to its grace period.
     pub change: Duration,
     /// For start, the most expensive call: 2 s each when two busy cores start eight containers concurrently. Also for
     /// inspecting a container, because the engine responds only after that container has started.
     pub start: Duration,
-    /// A pull without any progress for this long has failed.
+    /// A pull fails if it makes no progress for this long.
     pub pull_idle: Duration,
     /// The interval between pings to the engine while waiting for events.
     pub ping_every: Duration,
@@ -67,7 +67,7 @@ impl Default for Limits {
     }
 }
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub(super) type Wire = Box<dyn Duplex>;
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -88,7 +88,7 @@ pub(super) struct Connection {
     host: Host,
     pub limits: Limits,
     agreed: Arc<Mutex<Option<Docker>>>,
-    /// Grows whenever a different engine may answer.
+    /// Incremented whenever the engine may have been replaced.
     generation: Arc<AtomicU64>,
 }
 
@@ -106,7 +106,7 @@ impl Connection {
         Ok(Self { host, limits, agreed: Arc::default(), generation: Arc::default() })
     }
 
-    /// Makes one call. `limit` covers all of it, including the body.
+    /// Makes one call. `limit` covers the entire call, including the response body.
     pub async fn call<T, F>(&self, limit: Duration, request: impl FnOnce(Docker) -> F) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, BollardError>>,
@@ -161,7 +161,7 @@ impl Connection {
         })
     }
 
-    /// Returns when the engine's machine started, if it is this machine.
+    /// Returns the boot time of the engine's machine, if the engine is local.
     pub fn machine_started_at(&self) -> Option<Timestamp> {
         let Host::Unix(_) = self.host else { return None };
         sysinfo::System::boot_time().ok().map(|seconds| Timestamp::default() + Duration::from_secs(seconds))
@@ -182,21 +182,21 @@ impl Connection {
     }
 }
 
-/// bollard negotiates a version and then sends requests without one, which means the daemon's newest. A daemon newer
-/// than bollard would answer in formats that bollard does not know.
+/// Adds the API version to the request path. bollard negotiates a version but omits it from requests, which selects the
+/// daemon's latest. A daemon newer than bollard would respond in formats that bollard cannot parse.
 fn versioned(mut request: BollardRequest, version: &str) -> BollardRequest {
     let mut parts = request.uri().clone().into_parts();
     let path = parts.path_and_query.as_ref().map_or("/", |path| path.as_str());
     parts.path_and_query = format!("/v{version}{path}").parse().ok();
-    // Both hold for every path bollard makes; otherwise the request goes out as it was.
+    // Both conversions succeed for every path that bollard generates. If not, the request is sent unchanged.
     if let Ok(uri) = parts.try_into() {
         *request.uri_mut() = uri;
     }
     request
 }
 
-/// bollard encodes credentials with the standard base64 alphabet, and the engine expects the URL-safe one. Credentials
-/// with a `?` in the wrong place in the password would be ignored.
+/// Re-encodes the credentials: bollard uses the standard base64 alphabet, but the engine expects the URL-safe one. It
+/// would ignore credentials whose password has a `?` in certain positions.
 fn readable(mut request: BollardRequest) -> BollardRequest {
     if let Some(credentials) = request.headers_mut().get_mut(CREDENTIALS) {
         let for_urls = credentials.as_bytes().iter().map(|byte| match byte {
@@ -212,7 +212,7 @@ fn readable(mut request: BollardRequest) -> BollardRequest {
     request
 }
 
-/// `client version 1.53 is too new. Maximum supported API version is 1.41`, or too old.
+/// Matches `client version 1.53 is too new. Maximum supported API version is 1.41`, and the equivalent for too old.
 fn is_about_version(message: &str) -> bool {
     message.contains("client version") && message.contains("supported API version")
 }

@@ -33,13 +33,13 @@ use super::{
     connection::Connection,
 };
 
-/// The largest piece of output.
+/// The maximum size of an output chunk.
 const PIECE: usize = 32 * 1024;
 const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
-/// The kind of a file in the engine's answers, as Go's `os.FileMode` has it.
+/// File type bits in the engine's responses, as defined by Go's `os.FileMode`.
 const IS_FOLDER: u32 = 1 << 31;
 const IS_LINK: u32 = 1 << 27;
-/// Links that lead to links.
+/// The maximum length of a symlink chain.
 const MAX_LINKS: usize = 8;
 
 /// Connects to a port at the container's own address.
@@ -57,7 +57,7 @@ pub(super) async fn to_port(address: Option<IpAddr>, port: u16) -> Result<Contai
         Ok(Err(error)) => return Err(failed(&error.to_string())),
         Err(_) => return Err(failed("no response")),
     };
-    // Clients that send small messages wait for each answer.
+    // Disable Nagle's algorithm, because clients that send small messages wait for each response.
     let _ = connection.set_nodelay(true);
     let (read, write) = connection.into_split();
     Ok(stream(pieces_of(read), write))
@@ -88,7 +88,7 @@ pub(super) async fn from_path(
     let docker = client(connection, id).await?;
     let options = DownloadFromContainerOptions { path: path.to_owned() };
     let mut archive = docker.download_from_container(id, Some(options)).boxed();
-    // The engine's refusal is the first item.
+    // If the engine rejects the request, the error is the first item.
     let first = timeout(connection.limits.start, archive.next()).await;
     let late = || CallError::NoAnswer(format!("no response within {:?}", connection.limits.start));
     let first = first.map_err(|_| late().on_change(id))?.transpose();
@@ -124,7 +124,7 @@ pub(super) async fn to_path(
             .await
             .map_err(|e| CallError::from(e).on_change(&id))
     };
-    // There is no output, but an error may come.
+    // An upload has no output, but it may yield an error.
     let output = once(upload).filter_map(|done| ready(done.err().map(Err)));
     Ok(ContainerStream { path: Some(found), ..stream(output, input) })
 }
@@ -135,7 +135,7 @@ async fn client(connection: &Connection, id: &str) -> Result<Docker, RuntimeErro
     client.map_err(|error| error.on_read(id))
 }
 
-/// Follows links. Returns what the path leads to, and the folder for the archive.
+/// Resolves symlinks. Returns the resolved path, and the directory to extract the archive into.
 async fn look_up(
     connection: &Connection,
     id: &str,
@@ -151,7 +151,7 @@ async fn look_up(
         let (folder, name) = split(&path);
         let found = match answer {
             Ok(found) => found,
-            // The answer has no body, so it does not say whether the container or the path is missing.
+            // The response has no body, so a missing container cannot be distinguished from a missing path.
             Err(error) if error.is(404) => {
                 return Ok((ContainerPath { exists: false, is_folder: false, name }, folder));
             }
@@ -168,7 +168,7 @@ async fn look_up(
     Err(RuntimeError::Failed(format!("{path}: too many links")))
 }
 
-/// Returns the folder that contains a path, and the name there.
+/// Splits a path into its parent directory and base name.
 fn split(path: &str) -> (String, String) {
     let path = path.trim_end_matches('/');
     let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));

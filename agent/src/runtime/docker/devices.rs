@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use bollard::models::DeviceMapping;
 use skein_common::placement::{DeviceShare, WHOLE_MILLIS};
 
-/// Files under `/dev` behind the devices of a resource, by its name and the device's number.
+/// The files under `/dev` for each device, keyed by resource name and device number.
 pub type DevicePaths = BTreeMap<(String, u16), Vec<String>>;
 
 /// Resources that are also announced to NVIDIA's runtime.
 const NVIDIA: [&str; 3] = ["GPU", "NVIDIA_GPU", "NVIDIA_COM_GPU"];
 
-/// `DOCKER_RESOURCE_GPU=0,1`; of shares also `SKEIN_RESOURCE_GPU_MILLIS=500`.
+/// Returns variables such as `DOCKER_RESOURCE_GPU=0,1` and, for fractional shares, `SKEIN_RESOURCE_GPU_MILLIS=500`.
 pub(super) fn environment(shares: &[DeviceShare]) -> Vec<(String, String)> {
     let mut by_name = BTreeMap::<String, (Vec<String>, u16)>::new();
     for share in shares {
@@ -49,7 +49,7 @@ pub(super) fn mappings(shares: &[DeviceShare], known: &DevicePaths) -> Vec<Devic
         .collect()
 }
 
-/// Converts a name to one that is valid in a shell.
+/// Converts a resource name to a valid environment variable name.
 fn variable(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }

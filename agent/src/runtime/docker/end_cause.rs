@@ -28,9 +28,10 @@ use super::{
 
 /// The engine's default network. It does not exist if the engine is configured to have none.
 const DEFAULT_NETWORK: &str = "bridge";
-/// SIGKILL, as the engine writes it. A program cannot handle this signal.
+/// SIGKILL, as it appears in the engine's events. A process cannot handle this signal.
 const KILL: &str = "9";
-/// Past events arrive at once. If the engine's clock is behind, it would continue with current events.
+/// Past events arrive immediately. Without this timeout, an engine whose clock is behind would continue with live
+/// events.
 const PAST_WITHIN: Duration = Duration::from_secs(1);
 
 /// Cached exit causes, so that each exit is examined only once. Cheap to clone.
@@ -46,7 +47,7 @@ enum EndedBy {
 }
 
 impl Ends {
-    /// The agent is about to stop this container.
+    /// Records that the agent is about to stop this container.
     pub(super) fn expect(&self, id: &str) {
         self.lock().insert(id.to_owned(), EndedBy::Ours);
     }
@@ -108,7 +109,7 @@ async fn signalled_at(connection: &Connection, id: &str) -> Result<Option<Timest
     let filter = |name: &str, value: &str| (name.to_owned(), vec![value.to_owned()]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let options = EventsOptions {
-        // All events that the engine remembers.
+        // All events that the engine has retained.
         since: Some("1".to_owned()),
         until: Some(format!("{}.{:09}", now.as_secs(), now.subsec_nanos())),
         filters: Some(HashMap::from([

@@ -27,11 +27,11 @@ use super::{
     labels,
 };
 
-/// The actions after which a container looks different.
+/// The event actions that change a container's state.
 const ACTIONS: [&str; 5] = ["start", "die", "oom", "destroy", "health_status"];
-/// First wait after the engine went away; doubles up to `Limits::reconnect`.
+/// The initial reconnect backoff, which doubles up to `Limits::reconnect`.
 const FIRST_RETRY: Duration = Duration::from_millis(100);
-/// Requested again after a reconnect, to cover the time between the ping and the subscription.
+/// How far back events are replayed after a reconnect, to cover the gap between the ping and the subscription.
 const OVERLAP: Duration = Duration::from_secs(1);
 
 type Subscription = BoxStream<'static, Result<EventMessage, CallError>>;
@@ -76,10 +76,10 @@ impl Events {
         }
     }
 
-    /// Makes one attempt, after its backoff.
+    /// Waits for the backoff, then makes one connection attempt.
     async fn reconnect(&mut self) -> Option<RuntimeEvent> {
         let State::Away { told, retry } = self.state else { return None };
-        // With jitter: the agents of one machine share its engine.
+        // Add jitter, because the agents on one machine share an engine.
         let wait = retry.mul_f64(rand::rng().random_range(0.5..=1.0));
         time::sleep(wait).await;
         self.connection.forget();
@@ -97,7 +97,7 @@ impl Events {
         }
     }
 
-    /// Returns one event, or the reason why the subscription ended.
+    /// Returns the next event, or the reason why the subscription closed.
     async fn receive(&mut self) -> Option<RuntimeEvent> {
         let State::Subscribed { events, ping_at } = &mut self.state else { return None };
         let ended = tokio::select! {

@@ -28,13 +28,13 @@ use super::{
     connection::{Connection, Wire},
 };
 
-/// Largest piece of output.
+/// The maximum size of an output chunk.
 const PIECE: usize = 32 * 1024;
-/// The longest head of an answer, before its stream.
+/// The maximum size of the response headers that precede the stream.
 const MAX_HEAD: usize = 16 * 1024;
 /// The header of a frame: stream, three zeros, length.
 const HEADER: usize = 8;
-/// The engine notices the end of a command a little later than we do.
+/// The polling interval for the exit code, which the engine records shortly after the output closes.
 const EXIT_POLL: Duration = Duration::from_millis(20);
 /// How long to wait after each signal: SIGHUP first, then SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
@@ -96,7 +96,7 @@ fn config(command: &ExecCommand) -> ExecConfig {
     }
 }
 
-/// Makes a call whose connection then carries input and output. Bytes that are left over belong to the output.
+/// Sends a request and upgrades its connection to a raw stream. Any bytes read past the headers belong to the output.
 async fn upgrade(connection: &Connection, path: &str, body: &str) -> Result<(Wire, BytesMut), CallError> {
     let version = connection.docker().await?.client_version().to_string();
     let mut wire = connection.wire().await.map_err(broken)?;
@@ -121,7 +121,7 @@ async fn upgrade(connection: &Connection, path: &str, body: &str) -> Result<(Wir
         Some(101 | 200) => Ok((wire, bytes)),
         Some(status) => {
             let mut body = wire.take(MAX_HEAD as u64);
-            // The engine closes the connection, or keeps it open: what has arrived is enough.
+            // The engine may keep the connection open, so read only what has already arrived.
             let _ = time::timeout(EXIT_POLL, body.read_buf(&mut bytes)).await;
             Err(CallError::Refused { status, message: message(&bytes) })
         }
@@ -136,7 +136,7 @@ fn message(body: &[u8]) -> String {
     }
     let text = String::from_utf8_lossy(body);
     let start = text.find('{').unwrap_or(0);
-    // What follows is the end of a chunked body.
+    // Parse only the first value, because the terminator of a chunked body may follow it.
     let parsed = serde_json::Deserializer::from_str(&text[start..]).into_iter::<Refusal>().next();
     shortened(parsed.and_then(Result::ok).map_or_else(|| text.trim().to_owned(), |refusal| refusal.message))
 }
@@ -176,7 +176,7 @@ impl<R: AsyncRead + Unpin> Output<R> {
         }
     }
 
-    /// Returns the next piece from the bytes that were read.
+    /// Returns the next output chunk from the buffered bytes.
     fn piece(&mut self) -> Option<ExecOutput> {
         while !self.tty && self.frame.left == 0 {
             if self.bytes.len() < HEADER {
@@ -232,7 +232,7 @@ pub(super) async fn end(connection: &Connection, exec: &str) -> Result<(), Runti
             if !seen.running {
                 return Ok(());
             }
-            // Right after the start and right before the end, the engine reports no process.
+            // The engine reports no pid just after the start and just before the exit.
             sent = sent || seen.pid > 0 && send(&seen, signal)?;
             time::sleep(EXIT_POLL).await;
         }
@@ -240,7 +240,8 @@ pub(super) async fn end(connection: &Connection, exec: &str) -> Result<(), Runti
     Ok(())
 }
 
-/// Signals the command's process group, or only its process if that leads no group. Returns whether it existed.
+/// Signals the command's process group, or only its process if it is not a group leader. Returns whether the process
+/// existed.
 fn send(seen: &ExecState, signal: Signal) -> Result<bool, RuntimeError> {
     let refused =
         |error: io::Error| RuntimeError::Failed(format!("its process cannot be terminated: {error}"));
@@ -249,7 +250,7 @@ fn send(seen: &ExecState, signal: Signal) -> Result<bool, RuntimeError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         read => read.map_err(refused)?,
     };
-    // The engine is on another machine, or the process id belongs to another process by now.
+    // The engine is on another machine, or the pid has been reused.
     if seen.container.is_empty() || !groups.contains(&seen.container) {
         return Ok(false);
     }

@@ -12,8 +12,8 @@ use skein_common::{instance::PortBinding, service::Protocol};
 
 use super::{super::ContainerConfig, bind_addresses::ANY};
 
-/// Each port costs a process of the engine. Images that expose more mean ranges (of a relay, of FTP), which are not
-/// looked up by name.
+/// The engine runs one process per port. Images that expose more ports than this use them as ranges (for a relay or
+/// FTP), which are not looked up by name.
 const MOST: usize = 16;
 
 /// Returns the ports to publish in addition to those in `config.ports`; `keys` are those that the image exposes.

@@ -17,20 +17,20 @@ use super::{
     connection::Connection,
 };
 
-/// What engines before API 1.43 call an image without a name.
+/// The name that engines before API 1.43 report for an untagged image.
 const NAMELESS: &str = "<none>:<none>";
 
 /// An image on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Chosen {
-    /// Name or id, for the engine.
+    /// The name or id to pass to the engine.
     pub reference: String,
-    /// `5432/tcp`, as the engine writes them.
+    /// The exposed ports in the engine's format, such as `5432/tcp`.
     pub exposed: Vec<String>,
 }
 
-/// Chooses the image for the next container. A missing image is chosen all the same, because the engine's error
-/// describes best what is missing.
+/// Chooses the image for the next container. A missing image is still returned, because the engine's error on create is
+/// the most informative.
 pub(super) async fn choose(
     connection: &Connection,
     config: &ContainerConfig,
@@ -55,7 +55,7 @@ fn chosen(reference: &str, found: Option<ImageInspect>) -> Chosen {
     Chosen { reference: reference.to_owned(), exposed }
 }
 
-/// `None` when it is not on this node.
+/// Returns `None` if the image is not on this node.
 pub(super) async fn inspect(
     connection: &Connection,
     image: &str,
@@ -90,7 +90,7 @@ pub(super) async fn list(connection: &Connection) -> Result<ImageStore, RuntimeE
     Ok(ImageStore { folder: info.docker_root_dir.unwrap_or_default().into(), images: images.collect() })
 }
 
-/// Removes an image without force: one that a container uses, or that has other names, stays.
+/// Removes an image without force, so it is kept if a container uses it or it has other tags.
 pub(super) async fn delete(connection: &Connection, image: &str) -> Result<(), RuntimeError> {
     let limit = connection.limits.change;
     let answer = connection

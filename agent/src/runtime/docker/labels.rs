@@ -10,7 +10,7 @@ use skein_common::{InstanceId, service::Generation};
 use super::super::{Identity, Owner};
 
 const CLUSTER: &str = "io.skein.cluster";
-/// Every container that an agent made has this label.
+/// Every container that an agent created has this label.
 pub(super) const OWNED: &str = CLUSTER;
 const NODE: &str = "io.skein.node";
 const SERVICE: &str = "io.skein.service";
@@ -19,7 +19,7 @@ const SLOT: &str = "io.skein.slot";
 pub(super) const INSTANCE: &str = "io.skein.instance";
 const ATTEMPT: &str = "io.skein.attempt";
 const GENERATION: &str = "io.skein.generation";
-/// Of a volume: the one whose earlier content it has.
+/// A volume label: the name of the volume whose previous content this one holds.
 const MOVED_FROM: &str = "io.skein.moved-from";
 
 /// Adds our labels to the user's; ours take precedence.
@@ -49,7 +49,7 @@ pub(super) fn owner(labels: &HashMap<String, String>) -> Option<Owner> {
     Some(Owner { cluster: field(labels, CLUSTER)?, node: field(labels, NODE)? })
 }
 
-/// Adds to the user's labels of a volume whose it is.
+/// Adds the owner labels to the user's volume labels.
 pub(super) fn write_owner(labels: &mut HashMap<String, String>, owner: Owner) {
     labels.insert(CLUSTER.to_owned(), owner.cluster.to_string());
     labels.insert(NODE.to_owned(), owner.node.to_string());
@@ -63,7 +63,7 @@ pub(super) fn of_volume(owner: Owner, moved_from: Option<&str>) -> HashMap<Strin
     labels
 }
 
-/// Returns the volume whose earlier content this one has.
+/// Returns the name of the volume whose previous content this one holds.
 pub(super) fn moved_from(labels: &HashMap<String, String>) -> Option<String> {
     labels.get(MOVED_FROM).cloned()
 }
@@ -73,7 +73,7 @@ pub(super) fn belongs_to(labels: &HashMap<String, String>, owner: Owner) -> bool
     field(labels, CLUSTER) == Some(owner.cluster) && field(labels, NODE) == Some(owner.node)
 }
 
-/// `None` when a label is missing or unreadable.
+/// Returns `None` if a label is missing or invalid.
 pub(super) fn read(labels: &HashMap<String, String>) -> Option<Identity> {
     Some(Identity {
         instance: field(labels, INSTANCE)?,

@@ -23,7 +23,7 @@ use crate::runtime::RegistryLogin;
 /// Docker Hub, as `docker login` stores it.
 const HUB_KEY: &str = "https://index.docker.io/v1/";
 const FILE: &str = "config.json";
-/// The home of an agent that was started without `HOME`, as services of root are.
+/// The home directory if `HOME` is unset, as it is for system services that run as root.
 const HOME_OF_ROOT: &str = "/root";
 
 /// Parts of the messages that registries send to clients without valid credentials.
@@ -42,7 +42,7 @@ const REFUSALS: &[&str] = &[
 pub struct Logins {
     /// `None` = there are no credentials.
     file: Option<PathBuf>,
-    /// Why the file could not be read last time; logged once.
+    /// The last error from reading the file, kept so that it is logged only once.
     trouble: Arc<Mutex<String>>,
 }
 
@@ -51,7 +51,7 @@ pub struct Logins {
 pub(super) struct Login {
     pub(super) credentials: Option<DockerCredentials>,
     registry: String,
-    /// Credential helpers are configured, which may know more.
+    /// Whether a credential helper is configured, which may hold other credentials.
     has_helpers: bool,
     /// The credentials are from a secret, not from this node.
     is_of_cluster: bool,
@@ -81,7 +81,7 @@ struct Entry {
 }
 
 impl Logins {
-    /// Looks where Docker's own client would look.
+    /// Uses the same configuration directory as the Docker CLI.
     #[must_use]
     pub fn of_this_user() -> Self {
         let folder = env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
@@ -128,7 +128,7 @@ impl Logins {
 }
 
 impl Login {
-    /// A login that a master has sent for this image.
+    /// Wraps the credentials that a master sent for this image.
     pub(super) fn of_cluster(image: &str, login: &RegistryLogin) -> Self {
         let registry = registry(image).to_owned();
         let server = if registry == HUB { HUB_KEY } else { &registry };
@@ -169,7 +169,7 @@ impl Login {
 }
 
 impl File {
-    /// Searches as Docker does: under the registry's name, otherwise under a URL with that host.
+    /// Looks up credentials as Docker does: by registry name, then by any URL with that host.
     fn credentials(&self, registry: &str) -> Option<DockerCredentials> {
         let (key, host) = if registry == HUB { (HUB_KEY, HUB_HOST) } else { (registry, registry) };
         let exact = self.auths.get_key_value(key);
@@ -181,7 +181,7 @@ impl File {
 }
 
 impl Entry {
-    /// `None` = the entry only says that a credential helper has them.
+    /// Returns `None` if the entry is only a placeholder for a credential helper.
     fn credentials(&self, server: &str) -> Option<DockerCredentials> {
         let decoded = STANDARD.decode(self.auth.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let pair = decoded.as_deref().and_then(|text| text.split_once(':'));
@@ -200,10 +200,10 @@ impl Entry {
     }
 }
 
-/// Reads the file. A missing one counts as empty.
+/// Reads the file. A missing file is treated as empty.
 fn read(path: &Path) -> io::Result<File> {
     match fs::read(path) {
-        // The parser's error names the position, never the content.
+        // Report only the position of the error, never the file's content.
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
             let (line, column) = (error.line(), error.column());
             io::Error::new(

@@ -25,19 +25,19 @@ use super::{
 
 /// The engine itself splits lines that are longer.
 const PIECE: usize = 16 * 1024;
-/// Pieces are joined again up to this length.
+/// Chunks are reassembled into lines up to this length.
 const LONGEST_LINE: usize = 64 * 1024;
 
 type Frames = BoxStream<'static, Result<LogOutput, BollardError>>;
 
-/// One of stdout and stderr: the line that is not finished yet.
+/// The incomplete line of stdout or stderr.
 struct Unfinished {
     stderr: bool,
     at: Timestamp,
     bytes: BytesMut,
 }
 
-/// Cuts frames into lines.
+/// Splits frames into lines.
 struct Lines {
     stdout: Unfinished,
     stderr: Unfinished,
@@ -49,7 +49,7 @@ struct Logs {
     frames: Frames,
     id: String,
     lines: Lines,
-    /// `None` = lines may be far apart.
+    /// The idle timeout; `None` = wait indefinitely for the next line.
     idle: Option<Duration>,
     ended: bool,
 }
@@ -172,7 +172,7 @@ impl Lines {
         }
     }
 
-    /// The container ended without ending its last line.
+    /// Flushes the last lines if they have no trailing newline.
     fn finish(&mut self) {
         for rest in [&mut self.stdout, &mut self.stderr] {
             if !rest.bytes.is_empty() {
@@ -189,7 +189,7 @@ fn push(ready: &mut VecDeque<LogLine>, since: Timestamp, from: &Unfinished, line
     }
 }
 
-/// `2026-11-23T15:01:01.007123456Z text`; all of it is text when it does not begin so.
+/// Splits the timestamp from `2026-11-23T15:01:01.007123456Z text`. A frame without one is returned unchanged.
 fn split_time(mut frame: Bytes) -> (Option<Timestamp>, Bytes) {
     let end = frame.iter().take(64).position(|byte| *byte == b' ');
     let at = end.and_then(|end| std::str::from_utf8(frame.get(..end)?).ok()).and_then(rfc3339::parse);
@@ -199,7 +199,8 @@ fn split_time(mut frame: Bytes) -> (Option<Timestamp>, Bytes) {
     (at, frame)
 }
 
-/// The output of a terminal has no frames: the pieces of a long line follow each other, each with its time before it.
+/// Removes the timestamps from within a long line. Terminal output has no frames, so the line's chunks are
+/// concatenated, each prefixed with its timestamp.
 fn joined(mut rest: Bytes) -> Bytes {
     if rest.len() <= PIECE {
         return rest;
@@ -242,9 +243,9 @@ mod tests {
             (vec![out(at(1, "a\n"))], vec![(false, 1, "a")]),
             (vec![out(at(1, "\n"))], vec![(false, 1, "")]),
             (vec![out(at(1, "a b\nc\n"))], vec![(false, 1, "a b"), (false, 1, "c")]),
-            // A long line comes in pieces, each with its time.
+            // A long line arrives in chunks, each with its own timestamp.
             (vec![out(at(1, "a")), out(at(2, "b")), out(at(3, "c\n"))], vec![(false, 1, "abc")]),
-            // The other stream in between does not disturb it.
+            // Interleaved output from the other stream does not affect the line.
             (
                 vec![out(at(1, "a")), err("1970-01-01T00:00:00.002Z x\n"), out(at(3, "b\n"))],
                 vec![(true, 2, "x"), (false, 1, "ab")],

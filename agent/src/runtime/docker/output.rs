@@ -20,15 +20,15 @@ use tokio::sync::Mutex;
 
 use super::{call_error::CallError, connection::Connection};
 
-/// The only driver that keeps everything by default.
+/// The only driver without a default size limit.
 const UNLIMITED_DRIVER: &str = "json-file";
 const MAX_SIZE: &str = "max-size";
 const MAX_FILE: &str = "max-file";
-/// The limit of a container's output if no other is set.
+/// The log size limit if no other is configured.
 const DEFAULT_MAX_SIZE: &str = "10m";
 const DEFAULT_MAX_FILE: &str = "3";
 
-/// What the engine does with output by default.
+/// The engine's default logging configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct DefaultLog {
     driver: String,
@@ -51,7 +51,7 @@ impl KnownDefault {
         if let Some((_, default)) = known.as_ref().filter(|(of, _)| *of == engine) {
             return Ok(default.clone());
         }
-        // Without our labels and name, the container belongs to no instance, and its end is not reported.
+        // Without our labels and name, the container belongs to no instance, so its removal is not reported.
         let cmd = Some(vec!["true".to_owned()]);
         let body = ContainerCreateBody { image, cmd, ..ContainerCreateBody::default() };
         let config = connection

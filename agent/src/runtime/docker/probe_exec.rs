@@ -15,7 +15,7 @@ use super::{
     connection::Connection,
 };
 
-/// How much of its output is kept.
+/// The maximum number of output bytes to keep.
 const KEPT_BYTES: usize = 1024;
 
 pub(super) async fn prepare(
@@ -41,7 +41,7 @@ pub(super) async fn run(connection: &Connection, exec: &str) -> Result<ExecEnd, 
         connection.call(limit, |docker| async move { docker.start_exec(exec, Some(options)).await }).await;
     let mut kept = Vec::new();
     if let StartExecResults::Attached { mut output, .. } = started.map_err(|error| error.on_change(exec))? {
-        // If the engine stops answering in between, the stream ends, and this is noticed below.
+        // If the engine stops responding, the stream closes, and the inspection below detects the failure.
         while let Ok(Some(part)) = output.try_next().await {
             let room = KEPT_BYTES.saturating_sub(kept.len());
             kept.extend(part.into_bytes().into_iter().take(room));
@@ -56,7 +56,7 @@ pub(super) async fn run(connection: &Connection, exec: &str) -> Result<ExecEnd, 
 pub(super) async fn runs(connection: &Connection, exec: &str) -> Result<bool, RuntimeError> {
     match inspect(connection, exec).await {
         Ok(state) => Ok(state.running.unwrap_or_default()),
-        // The container is gone, and the program with it.
+        // The container is gone, and so is the command.
         Err(RuntimeError::NotFound(_)) => Ok(false),
         Err(error) => Err(error),
     }

@@ -19,14 +19,14 @@ use tokio::time::{self, Instant};
 
 use super::{super::RuntimeError, call_error::CallError, connection::Connection, login::Login};
 
-/// The engine's status for a layer whose download waits for others.
+/// The engine's status for a layer whose download is queued.
 const WAITING: &str = "Waiting";
-/// The status line about the tag, which is no layer.
+/// The prefix of the status line for the tag, which does not describe a layer.
 const TAG: &str = "Pulling from";
 /// The status of a layer that is complete.
 const DONE: [&str; 2] = ["Already exists", "Pull complete"];
 
-/// When a pull of this node last made progress. Cheap to clone.
+/// When any pull on this node last made progress. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Progress(Arc<Mutex<Option<Instant>>>);
 
@@ -40,7 +40,7 @@ impl Progress {
     }
 }
 
-/// The layers of one pull, and what the engine last said of each.
+/// The latest status of each layer of one pull.
 #[derive(Debug, Default)]
 struct Layers(HashMap<String, String>);
 
@@ -68,7 +68,7 @@ pub(super) async fn pull(
     let limit = connection.limits.read;
     let docker = connection.call(limit, |docker| async { Ok(docker) }).await;
     let docker = docker.map_err(|error| error.on_pull(image))?;
-    // Without a tag or digest the engine would pull every tag there is.
+    // Without a tag or digest, the engine would pull all tags.
     let options = CreateImageOptions { from_image: Some(with_tag(image)), ..CreateImageOptions::default() };
     let mut steps = docker.create_image(Some(options), None, login.credentials.clone()).boxed();
     let idle = connection.limits.pull_idle;

@@ -12,7 +12,7 @@ use skein_common::service::ContainerSpec;
 struct Requirement {
     option: &'static str,
     is_used: fn(&ContainerSpec) -> bool,
-    /// Of the API.
+    /// The minimum minor version of the API.
     minor: usize,
     engine: &'static str,
 }
@@ -24,7 +24,7 @@ const REQUIREMENTS: &[Requirement] = &[Requirement {
     engine: "26",
 }];
 
-/// Returns why the engine cannot run this; `None` = it can.
+/// Returns why the engine cannot run this spec; `None` = it can.
 pub(super) fn unmet(spec: &ContainerSpec, version: &ClientVersion) -> Option<String> {
     let has = (version.major_version, version.minor_version);
     let unmet = REQUIREMENTS.iter().find(|needed| (needed.is_used)(spec) && has < (1, needed.minor))?;

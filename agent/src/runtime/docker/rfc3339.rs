@@ -6,7 +6,7 @@
 
 use skein_common::Timestamp;
 
-/// Reads `2026-11-23T15:01:01.007123456Z` or the same with an offset such as `+01:00`.
+/// Parses `2026-11-23T15:01:01.007123456Z`, or the same with an offset such as `+01:00`.
 pub(super) fn parse(text: &str) -> Option<Timestamp> {
     let (date, time) = text.split_once('T')?;
     let zone_at = time.find(['Z', '+', '-'])?;
@@ -16,7 +16,7 @@ pub(super) fn parse(text: &str) -> Option<Timestamp> {
     u64::try_from(unix_ms).ok().map(Timestamp::from_unix_ms)
 }
 
-/// Days since 1970-01-01 (days-from-civil after Howard Hinnant).
+/// Days since 1970-01-01 (Howard Hinnant's days-from-civil algorithm).
 fn days(date: &str) -> Option<i64> {
     let mut parts = date.split('-');
     let (year, month, day) = (number(parts.next()?)?, number(parts.next()?)?, number(parts.next()?)?);

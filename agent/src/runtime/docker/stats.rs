@@ -34,12 +34,12 @@ pub(super) async fn sample(connection: &Connection, id: &str) -> Result<Containe
     answer.and_then(read).ok_or_else(|| RuntimeError::NotFound(id.to_owned()))
 }
 
-/// `None` for a container that does not run: the engine answers with zeros.
+/// Returns `None` for a container that is not running, for which the engine responds with zeros.
 fn read(stats: ContainerStatsResponse) -> Option<ContainerSample> {
     let processor = stats.cpu_stats?;
     let memory = stats.memory_stats?;
     let parts = memory.stats.unwrap_or_default();
-    // cgroup v1 sums the hierarchy in `total_…`; v2 has one number, and other names.
+    // cgroup v1 has hierarchical sums in `total_…`; v2 has a single value under a different name.
     let part = |names: [&str; 2]| names.iter().find_map(|name| parts.get(*name)).copied();
     let inactive_file = part(["total_inactive_file", "inactive_file"]).unwrap_or_default();
     let usage = memory.usage?;
@@ -57,7 +57,7 @@ fn read(stats: ContainerStatsResponse) -> Option<ContainerSample> {
         disk: stats.blkio_stats.and_then(disk),
         processes: None,
         pids: stats.pids_stats.and_then(|pids| pids.current),
-        // Not in the engine's answer.
+        // The engine does not report these.
         oom_kills: None,
         stalls: Stalls::default(),
     })
@@ -85,7 +85,7 @@ fn traffic(network: &ContainerNetworkStats) -> Traffic {
     }
 }
 
-/// An empty list is a container that used no device; one that is absent is a kernel that does not count.
+/// An empty list means that the container did no I/O. A missing list means that the kernel does not track it.
 fn disk(devices: ContainerBlkioStats) -> Option<DiskBytes> {
     let lines = devices.io_service_bytes_recursive?;
     let sum = |kind: &str| {

@@ -20,10 +20,10 @@ use super::{
     exposed, labels, rfc3339,
 };
 
-/// What the engine reports when its own record of the exit code is missing.
+/// The exit code to report if the engine has not recorded one.
 const UNKNOWN_EXIT_CODE: i64 = -1;
 
-/// `node`: the address at which balancers reach this node, when it is known.
+/// `node` is the address at which balancers reach this node, if known.
 pub(super) fn view(
     owner: Owner,
     node: Option<Ipv4Addr>,
@@ -51,20 +51,20 @@ pub(super) fn view(
     })
 }
 
-/// Returns the first address; a container that does not run has none.
+/// Returns the container's first address. A container that is not running has none.
 pub(super) fn address(settings: NetworkSettings) -> Option<IpAddr> {
     let mut networks = settings.networks.unwrap_or_default().into_values();
     networks.find_map(|network| network.ip_address?.parse().ok())
 }
 
-/// Every address at which a port of the container is open.
+/// Returns every host address that a port of the container is bound to.
 pub(super) fn open_at(container: &ContainerInspectResponse) -> impl Iterator<Item = Ipv4Addr> {
     let map = container.network_settings.as_ref().and_then(|settings| settings.ports.as_ref());
     let bound = map.into_iter().flatten().flat_map(|(_, bound)| bound.iter().flatten());
     bound.filter_map(|port| port.host_ip.as_ref()?.parse().ok())
 }
 
-/// Returns an address at which a port is bound, if it is not bound where balancers connect.
+/// Finds a port that is not bound to the address that balancers connect to, and returns the address it is bound to.
 fn stranded(map: Option<&PortMap>, node: Ipv4Addr) -> Option<IpAddr> {
     map.into_iter().flatten().find_map(|(_, bound)| {
         let at = bound.iter().flatten().filter_map(|port| port.host_ip.as_ref()?.parse().ok());
@@ -74,7 +74,7 @@ fn stranded(map: Option<&PortMap>, node: Ipv4Addr) -> Option<IpAddr> {
     })
 }
 
-/// Returns the ports in order, each once, whatever addresses of the node they are bound to.
+/// Returns the ports, sorted and deduplicated across the host addresses that they are bound to.
 fn ports(map: Option<&PortMap>) -> Vec<PortBinding> {
     let mut ports = BTreeSet::new();
     for (key, bound) in map.into_iter().flatten() {
@@ -99,14 +99,14 @@ fn status(state: ContainerState, created_at: Timestamp) -> ContainerStatus {
                 started_at: time(state.started_at.as_deref()).unwrap_or(created_at),
             }
         }
-        // A start that failed leaves it "created", with the reason.
+        // A failed start leaves the container in the "created" state, with an error message.
         Some(Status::CREATED) if error.is_empty() => ContainerStatus::Created,
         _ => ContainerStatus::Exited {
             exit_code: state.exit_code.unwrap_or(UNKNOWN_EXIT_CODE),
             oom_killed: state.oom_killed.unwrap_or_default(),
             finished_at: time(state.finished_at.as_deref()).unwrap_or(created_at),
             message: shortened(error.to_owned()),
-            // The state does not say; see `end_cause`.
+            // The state does not include the cause; see `end_cause`.
             interruption: None,
         },
     }

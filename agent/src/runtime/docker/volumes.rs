@@ -19,7 +19,7 @@ use super::{
     labels, rfc3339,
 };
 
-/// The driver option that names what is mounted.
+/// The driver option that specifies what is mounted.
 const DEVICE: &str = "device";
 const LOCAL_DRIVER: &str = "local";
 const NOT_PAUSED: &str = "is not paused";
@@ -97,7 +97,7 @@ impl VolumeRuntime for DockerRuntime {
     }
 
     async fn pause(&self, container: &str) -> Result<(), RuntimeError> {
-        // Before the call, so that no probe fails in between.
+        // Recorded before the call, so that no probe can fail in between.
         self.paused.lock().insert(container.to_owned());
         let limit = self.connection.limits.change;
         let paused = self

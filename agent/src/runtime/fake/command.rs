@@ -20,7 +20,7 @@ use super::{
     FakeRuntime, KILLED,
 };
 
-/// What a pipe holds.
+/// The capacity of a pipe.
 const PIPE: usize = 4096;
 const NOT_FOUND: i32 = 127;
 
@@ -83,7 +83,7 @@ impl Execs {
         let process = Process { stdin, stdout, size: running.size.subscribe(), command: command.clone() };
         let (fake, container) = (fake.clone(), container.to_owned());
         let exit = running.exit;
-        // Stands for the process: it ends by itself, with its container, or because it is told to.
+        // Simulates the process: it exits on its own, when its container stops, or when it is terminated.
         tokio::spawn(async move {
             let mut told = exit.subscribe();
             tokio::select! {
@@ -119,8 +119,7 @@ struct Process {
 }
 
 impl Process {
-    /// Runs the command and returns its exit code. If its output has no reader any more, the command ends, as with
-    /// SIGPIPE.
+    /// Runs the command and returns its exit code. If the reader of its output is gone, it exits, as with SIGPIPE.
     async fn run(mut self) -> i32 {
         let program = self.command.command.first().map(String::as_str);
         match program {
@@ -148,7 +147,7 @@ impl Process {
                     return 1;
                 }
             },
-            // Stands for a program that keeps a database ready to be copied until its input ends.
+            // Simulates a command that holds a database in a consistent state until its stdin closes.
             Some("hold") => {
                 let is_heard = self.stdout.write_all(b"ready\n").await.is_ok();
                 while read(&mut self.stdin).await.is_some() {}

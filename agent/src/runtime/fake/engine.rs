@@ -14,7 +14,7 @@ use super::{
     volumes::Volumes,
 };
 
-/// The first port for bindings that ask for no specific one.
+/// The first host port that is assigned to bindings without a specific port.
 const CHOSEN_FROM: u16 = 40_000;
 
 /// Cluster, node, instance, attempt.
@@ -31,7 +31,7 @@ pub(super) struct Engine {
     pub(super) pulled_images: BTreeSet<String>,
     /// Ports that images expose.
     pub(super) exposed: BTreeMap<String, u16>,
-    /// Ports of the node that were chosen.
+    /// The number of host ports assigned so far.
     chosen: u16,
     pub(super) faults: Faults,
     pub(super) calls: Calls,
@@ -84,7 +84,7 @@ impl Engine {
         found.map(|container| container.view.id.clone())
     }
 
-    /// The id of the new container, or of the one that has this name.
+    /// Returns the id of the new container, or of the existing one with the same name.
     pub(super) fn create(&mut self, owner: Owner, config: &ContainerConfig) -> String {
         let (cluster, node) = of(owner);
         let identity = &config.identity;

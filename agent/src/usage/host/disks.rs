@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-/// The kernel counts in these, whatever the device does.
+/// The kernel counts in 512-byte sectors, regardless of the device's sector size.
 const SECTOR_BYTES: u64 = 512;
-/// Devices in memory, or in a file on another device.
+/// Name prefixes of devices that are backed by memory or by a file on another device.
 const NOT_DEVICES: [&str; 4] = ["loop", "ram", "zram", "fd"];
 
 /// The counters of one device since boot.
@@ -26,7 +26,7 @@ pub struct DiskCounters {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
     pub name: String,
-    /// It is a hardware device. Others are made of devices that are counted themselves.
+    /// Whether this is a hardware device. Other devices are built on devices that are already counted.
     pub is_physical: bool,
     pub counters: DiskCounters,
 }
@@ -60,7 +60,7 @@ fn counters<'a>(words: impl Iterator<Item = &'a str>) -> Option<DiskCounters> {
     })
 }
 
-/// Bytes read and written by hardware; `None` when there is none to be seen.
+/// Returns the bytes read and written by physical disks; `None` if none is visible.
 pub fn transferred(disks: &[Disk]) -> Option<(u64, u64)> {
     let physical = disks.iter().filter(|disk| disk.is_physical);
     physical

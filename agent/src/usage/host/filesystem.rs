@@ -9,7 +9,7 @@ use std::{
 
 use rustix::fs::{major, minor, stat, statvfs};
 
-/// Where one is mounted, found once.
+/// Where a file system is mounted. Looked up only once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
     /// The directory for which this file system was looked up.
@@ -19,7 +19,7 @@ pub struct Mount {
     pub point: String,
 }
 
-/// Of one file system, now.
+/// The current usage of one file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileSystem {
     pub mount: Mount,
@@ -47,7 +47,7 @@ pub fn mounts(folders: &[&Path]) -> Vec<Mount> {
     found.into_iter().map(|(_, mount)| mount).collect()
 }
 
-/// Where it is mounted first, its kind, and its device.
+/// Returns the first mount point, the file system type and the device for a device number.
 fn mount(table: &str, number: &str) -> Option<(String, String, String)> {
     table.lines().find_map(|line| {
         let (place, file_system) = line.split_once(" - ")?;

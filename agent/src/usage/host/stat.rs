@@ -2,7 +2,7 @@
 
 use skein_common::metric::process::TICKS_PER_SECOND;
 
-/// Of a processor's time, in the kernel's order. Guests are counted in `user` and `nice`.
+/// The CPU modes, in the kernel's order. Guest time is included in `user` and `nice`.
 pub const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
 const IDLE: usize = 3;
 const WAITING: usize = 4;
@@ -14,9 +14,9 @@ pub struct CpuTime([u64; MODES.len()]);
 /// Counters since boot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stat {
-    /// Of all processors together.
+    /// The sum over all CPUs.
     pub total: CpuTime,
-    /// By number.
+    /// Per CPU, with its number.
     pub processors: Vec<(u32, CpuTime)>,
     pub context_switches: Option<u64>,
     pub forks: Option<u64>,
@@ -36,7 +36,7 @@ impl CpuTime {
         MODES.into_iter().zip(self.0.map(|ticks| ticks as f64 / TICKS_PER_SECOND))
     }
 
-    /// Thousandths of a core that were busy since `earlier`; zero when no time passed.
+    /// Returns the average millicores in use since `earlier`, or zero if no time has passed.
     pub fn busy_millis(&self, earlier: &Self, total_millis: u64) -> u64 {
         let passed = |mode: usize| self.0[mode].saturating_sub(earlier.0[mode]);
         let all: u64 = (0..MODES.len()).map(passed).sum();

@@ -20,7 +20,7 @@ pub struct Task {
     pub work: Work,
 }
 
-/// A repository in the format of restic. It has no `Debug`, because it contains a password.
+/// A repository in restic's format. It does not implement `Debug`, because it contains a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repository {
     /// An absolute directory path, or `s3://BUCKET/PREFIX`.
@@ -31,7 +31,7 @@ pub struct Repository {
     pub s3: Option<S3Access>,
 }
 
-/// How a bucket is reached.
+/// The endpoint and credentials of a bucket.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct S3Access {
     /// The server's URL; empty = AWS.
@@ -51,7 +51,7 @@ pub enum Work {
     Restore { backup: String, volumes: Vec<VolumeFolder> },
     /// Lists the backups of a service or, without a name, of all.
     List { service: Option<String>, slot: Option<u32> },
-    /// Deletes backups of a service, copies that were never deleted, and data that nothing uses.
+    /// Deletes a service's expired backups, leftover copies and unreferenced data.
     Prune { service: String, keep: Keep },
     /// Saves directories in order to copy their volumes. `Restore` can restore them, but `List` does not show them.
     SaveCopy { node: String, volumes: Vec<VolumeFolder> },
@@ -59,7 +59,7 @@ pub enum Work {
     DeleteCopy { backup: String },
 }
 
-/// Whose data a backup contains.
+/// The replica whose data a backup contains.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Replica {
     /// Empty for a copy of a volume.
@@ -88,32 +88,32 @@ pub struct Keep {
     pub monthly: u32,
 }
 
-/// What follows the task.
+/// The messages that the agent sends after the task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToProcess {
-    /// The next part of the content has this many bytes.
+    /// The next chunk of data, of this many bytes, follows.
     Data(usize),
-    /// The content of a backup was consistent: it may be saved.
+    /// The content was consistent, so the backup may be saved.
     End,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromProcess {
     Progress(Progress),
-    /// The next part of the content has this many bytes.
+    /// The next chunk of data, of this many bytes, follows.
     Data(usize),
     /// All volumes have been read. The backup is saved after [`ToProcess::End`].
     Copied,
     /// The final message: the backups that were created or found, most recent first.
     Done(Vec<Backup>),
-    /// The last message: why it failed.
+    /// The final message: why the task failed.
     Failed(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Progress {
     pub done_bytes: u64,
-    /// 0 = not known yet.
+    /// 0 = unknown so far.
     pub total_bytes: u64,
     pub done_files: u64,
 }
@@ -128,7 +128,7 @@ pub struct Backup {
     /// The names of the volumes; empty if the output of a command was saved.
     pub volumes: Vec<String>,
     pub size_bytes: u64,
-    /// What it added to the repository.
+    /// The number of bytes that the backup added to the repository.
     pub added_bytes: u64,
     pub took_ms: u64,
 }

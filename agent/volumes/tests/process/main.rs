@@ -49,7 +49,7 @@ impl Process {
         self.input.write_all(&line).unwrap();
     }
 
-    /// Returns the next message that is no progress.
+    /// Returns the next message, skipping progress reports.
     fn next(&mut self) -> FromProcess {
         loop {
             let mut line = String::new();
@@ -61,7 +61,7 @@ impl Process {
         }
     }
 
-    /// Agrees to everything. Returns the result and the content that came before.
+    /// Confirms the backup when asked. Returns the result and any data received before it.
     fn finish(mut self) -> (Result<Vec<Backup>, String>, Vec<u8>) {
         let mut content = Vec::new();
         loop {
@@ -134,7 +134,7 @@ fn replica() -> Replica {
     Replica { service: "shop_db".to_owned(), slot: 1, node: "n1".to_owned() }
 }
 
-/// Everything that a restore must bring back, by path.
+/// Describes everything that a restore must preserve, by path.
 fn contents(folder: &Path) -> BTreeMap<PathBuf, String> {
     let mut found = BTreeMap::new();
     let mut open = vec![folder.to_owned()];
@@ -160,7 +160,7 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, String> {
     found
 }
 
-/// Bytes that no compression makes smaller.
+/// Returns incompressible bytes.
 fn noise(size: usize) -> Vec<u8> {
     let mut state = 88_172_645_463_325_252_u64;
     let mut next = || {
@@ -197,7 +197,7 @@ fn fill(folder: &Path) {
     let sparse = File::create(folder.join("sparse")).unwrap();
     sparse.write_all_at(b"begin", 0).unwrap();
     sparse.write_all_at(b"end", 64 * MIB as u64).unwrap();
-    // Of the volume itself: a database refuses to start if it is not its own.
+    // The mode of the volume's root matters: a database refuses to start unless the directory is private to it.
     fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).unwrap();
 }
 
@@ -260,7 +260,7 @@ fn a_backup_that_the_agent_gives_up_does_not_exist() {
     assert!(!process.child.wait().unwrap().success());
     assert_eq!(site.backups(), []);
 
-    // The next one continues with what is there already.
+    // The next backup reuses the data that was already written.
     let next = site.run(site.back_up()).unwrap().remove(0);
     assert!(next.added_bytes < 10_000, "{next:?}");
     assert_eq!(site.backups().len(), 1);
@@ -295,7 +295,7 @@ fn errors_name_the_cause_and_the_next_step() {
     let reason = site.restore(&unknown, "restored").unwrap_err();
     assert!(reason.contains(&format!("has no backup {}", unknown.id)), "{reason}");
 
-    // Every backup would lose its data if a missing folder counted as an empty one.
+    // If a missing directory were treated as empty, pruning would delete the data of every backup.
     fs::rename(repository.join("snapshots"), site.path("elsewhere")).unwrap();
     let prune = Work::Prune { service: "shop_db".to_owned(), keep: Keep::default() };
     let reason = site.run(prune).unwrap_err();
@@ -329,7 +329,7 @@ fn the_content_of_a_copy_is_no_backup_and_adds_only_what_has_changed() {
     assert_eq!(site.backups(), std::slice::from_ref(&backup));
     assert_eq!(site.run(Work::List { service: None, slot: None }).unwrap().len(), 1);
 
-    // It is as new as the backup, so a rule that keeps one might have chosen it.
+    // The copy is as recent as the backup, so a rule that keeps one snapshot could have chosen it instead.
     let keep = Keep { last: 1, ..Keep::default() };
     let left = site.run(Work::Prune { service: "shop_db".to_owned(), keep }).unwrap();
     assert_eq!(left, std::slice::from_ref(&backup));

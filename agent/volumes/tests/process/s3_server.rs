@@ -1,4 +1,4 @@
-//! An S3 server in the process of a test, which accepts the key `id` with the secret `secret`.
+//! An in-process S3 server for tests, which accepts the key `id` with the secret `secret`.
 //!
 //! It does not depend on this crate, because `tests/tests/e2e` also includes this file.
 
