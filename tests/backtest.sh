@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Replays demand series through the autoscaler, beside simple scalers and an oracle: docs/backtest.md and its charts. And
-# through rules of alerts, where somebody has labelled what was wrong: the table of docs/alert-accuracy.md.
+# Replays demand series through the autoscaler, simple baseline scalers and an oracle, and writes docs/backtest.md and
+# its charts. Also replays series with labelled anomalies through alert rules, for the table in docs/alert-accuracy.md.
 #
-#   make backtest ARGS=DIR      DIR holds the series that docs/backtest/cases.csv names; those that are missing are
-#                                  named and left out. Where to get them: docs/backtest.md. Labels are a *windows*.json.
+#   make backtest ARGS=DIR      DIR holds the series that docs/backtest/cases.csv lists; missing ones are
+#                                  reported and skipped. Sources: docs/backtest.md. Labels are a *windows*.json.
 #
-# A line of cases.csv: file of the series, demand that an instance serves at 100 %, target in percent of it, minutes from
-# a decision until an instance serves.
+# Columns of cases.csv: series file, demand that one instance serves at 100 %, target utilization in percent, and
+# minutes from a scaling decision until the instance serves.
 
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
@@ -43,7 +43,7 @@ while IFS=, read -r file capacity percent delay; do
     echo "backtest: $name: ${row%% | *}" >&2
 done <"$docs/cases.csv"
 
-# Everything between the marks of a document is made here: between FILE, the text on standard input.
+# between FILE: replaces the generated section of FILE, between its markers, with standard input.
 between() {
     { sed '/<!-- backtest -->/q' "$1" && cat && sed -n '/<!-- \/backtest -->/,$p' "$1"; } >"$1.new"
     mv "$1.new" "$1"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds what is measured (release, once) and measures it: make bench [ARGS='writes --quick'].
+# Builds the release binaries once and runs the benchmarks: make bench [ARGS='writes --quick'].
 #
 #   tests/bench.sh [scheduler|writes|encryption|instances|failover|hollow|scale|memory|balance|continuity]... [--quick] [--rounds N] [--kills N]
 #
@@ -11,10 +11,10 @@ cd "$root"
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 profile="${SKEIN_BENCH_PROFILE:-release}"
 
-# Names a table; all of them when none is named.
+# Whether the arguments select a benchmark. Without a selection, all of them run.
 is_named() { case " $* " in *" "[a-z]*) true ;; *) false ;; esac }
 
-# The scheduler and the planner run by themselves, without masters.
+# The scheduler and planner benchmarks run without masters.
 if [[ " $* " = *" scheduler "* ]] || ! is_named "$@"; then
     "${CARGO:-cargo}" bench --quiet ${CI:+--locked} -p skein-master-planner --features testing \
         --bench placement --bench planner
@@ -40,7 +40,7 @@ case " $* " in
     *) tests/setup.sh etcd ;;
 esac
 
-# Beside whom the balancer is measured; without them their columns stay empty.
+# The load balancers to compare with. If they are missing, their columns stay empty.
 case " $* " in
     *" balance "*) tests/setup.sh rivals ;;
     *" writes "* | *" encryption "* | *" instances "* | *" failover "* | *" hollow "* | *" scale "* | *" memory "* | *" continuity "*) ;;

@@ -1,10 +1,8 @@
 #!/usr/bin/env bash
-# Makes this machine able to run Skein's tests and demo: Docker's packages, a
-# Docker daemon that answers, and the sample images.
+# Prepares this machine for Skein's tests and demo: installs Docker, starts its daemon, and builds the sample images.
 #
-# Idempotent, callable from any directory, one line for each thing it does and
-# silent when there is nothing to do. It never stops, restarts or reconfigures
-# a daemon that is already there.
+# Idempotent and callable from any directory. Prints one line per action, and nothing if there is nothing to do. It
+# never stops, restarts or reconfigures an existing daemon.
 #
 #   tests/setup.sh              everything
 #   tests/setup.sh docker       packages and daemon only
@@ -15,17 +13,17 @@
 #                               $CARGO_TARGET_DIR/tools
 #   tests/setup.sh etcd         the etcd the benches compare with, unpacked under
 #                               $CARGO_TARGET_DIR/tools and never started here
-#   tests/setup.sh alertmanager  the Alertmanager that is told in a test, unpacked there too
+#   tests/setup.sh alertmanager  the Alertmanager that a test notifies, unpacked there too
 #   tests/setup.sh prometheus  the Prometheus that scrapes a cluster in a test, unpacked there too
-#   tests/setup.sh faketime    the library that gives a test's programs another clock, unpacked there too
+#   tests/setup.sh faketime    the library that fakes the clock of a test's processes, unpacked there too
 #   tests/setup.sh clients     gRPC for Python and Go, and buf, for the examples of the API: from PyPI and from Debian's
 #                               packages, unpacked there too
-#   tests/setup.sh rivals       HAProxy, nginx and wrk, installed when root and told about when not; their
+#   tests/setup.sh rivals       HAProxy, nginx and wrk, installed when root, otherwise only reported; their
 #                               services are not started
 #
 # Read from the environment:
 #   SKEIN_DOCKERD_LOG    log of a daemon started here  (/var/log/skein-dockerd.log)
-#   SKEIN_DOCKERD_FLAGS  flags for a daemon started here, instead of finding out
+#   SKEIN_DOCKERD_FLAGS  flags for a daemon started here, instead of autodetection
 #   SKEIN_SETUP_WAIT     seconds to wait for the daemon (60)
 #   CARGO_TARGET_DIR     where the sample is compiled   (target)
 
@@ -67,7 +65,7 @@ ensure_packages() {
     have apt-get || die "please install: $wanted(no apt-get here)"
     say "updating the package lists"
     apt_quietly update
-    # The lists may only now know which package holds the client.
+    # The package that contains the client may only be known after the package lists are updated.
     wanted="$(missing_packages | tr ' ' '\n' | sort -u | tr '\n' ' ')"
     say "installing $wanted"
     # shellcheck disable=SC2086
@@ -91,8 +89,8 @@ apt_quietly() {
 
 docker_answers() { docker version --format '{{.Server.Version}}' >/dev/null 2>&1; }
 
-# A client newer than the daemon can refuse to talk, naming the version the daemon
-# speaks; a version asked for explicitly is used as it is.
+# A client that is newer than the daemon may fail with an error that contains the daemon's API version. An explicitly
+# requested version is used as is.
 agree_on_api_version() {
     docker_answers && return 0
     local said version
@@ -109,7 +107,7 @@ ensure_daemon() {
     local host="${DOCKER_HOST:-unix:///var/run/docker.sock}"
     [ "$host" = unix:///var/run/docker.sock ] \
         || die "no Docker daemon answers at DOCKER_HOST=$host: start it, or unset DOCKER_HOST"
-    # Not piped: the client's failure would be the pipe's.
+    # Not piped, because the client's failure would fail the pipeline.
     if grep -qi 'permission denied' <<<"$(docker version 2>&1)"; then
         die "no permission for /var/run/docker.sock: run as root or as a member of the group docker"
     fi
@@ -121,7 +119,7 @@ ensure_daemon() {
         die "docker.service is started but no daemon answers: see journalctl -u docker"
     fi
     have dockerd || die "no Docker daemon answers and dockerd is not installed"
-    # The package's own start script, or somebody, may have just started one.
+    # The package's init script or a user may have just started a daemon.
     if pidof dockerd >/dev/null; then
         wait_for_daemon "" && return 0
         die "a dockerd runs (pid $(pidof dockerd)) but does not answer: end it, or see its log"
@@ -138,7 +136,7 @@ ensure_cgroups() {
     mount -t cgroup2 none /sys/fs/cgroup || die "cannot mount cgroup2 at /sys/fs/cgroup: run on the host or in a privileged container"
 }
 
-# Tries the daemon as it is, and then without what small kernels lack.
+# Tries the default configuration first, then disables features that minimal kernels lack.
 start_daemon() {
     local flags
     if [ -n "${SKEIN_DOCKERD_FLAGS+set}" ]; then
@@ -159,36 +157,36 @@ try_daemon() {
     mkdir -p "$(dirname "$log_file")"
     rm -f "$log_file.pid"
     say "starting dockerd${flags:+ $flags} (log: $log_file)"
-    # A session and log of its own: it outlives this script and its terminal.
+    # Runs in its own session with its own log, so that it outlives this script and its terminal.
     # shellcheck disable=SC2016,SC2086,SC2094
     setsid --fork bash -c 'echo "$$" >"$1.pid"; shift; exec dockerd "$@"' _ "$log_file" $flags >>"$log_file" 2>&1 </dev/null 9>&-
     until [ -s "$log_file.pid" ]; do sleep 0.02; done
     pid="$(cat "$log_file.pid")"
     wait_for_daemon "$pid" && fix_bridge_address && return 0
-    # Its containerd goes with it; the next try needs the socket and the state folder.
+    # Its containerd exits with it. The next attempt needs the socket and the state directory.
     kill "$pid" 2>/dev/null || true
     for _ in $(seq 100); do [ -d "/proc/$pid" ] || return 1; sleep 0.1; done
     die "dockerd (pid $pid) neither answers nor ends: see $log_file"
 }
 
-# Docker 20.10 on a new kernel leaves docker0 with the lowest address of its ports: whenever that
-# port goes, containers that talk to the host fall silent until their ARP entry has run out.
+# With Docker 20.10 on a recent kernel, docker0 takes the lowest MAC address of its ports. When that port is removed,
+# containers cannot reach the host until their ARP entry expires.
 fix_bridge_address() {
     local bridge=/sys/class/net/docker0
-    # 3 = set by somebody, so it stays (Documentation/ABI/testing/sysfs-class-net).
+    # 3 = set explicitly, so it is stable (Documentation/ABI/testing/sysfs-class-net).
     if [ ! -e "$bridge" ] || [ "$(cat "$bridge/addr_assign_type")" = 3 ]; then return 0; fi
     say "giving docker0 an address that stays"
     ip link set dev docker0 address 02:42:ac:11:00:01
 }
 
-# A daemon that was killed leaves a pid file; when the number is in use again, a new daemon
-# takes the stranger for its predecessor and refuses to start.
+# A killed daemon leaves its pid file behind. If the pid has been reused, a new daemon mistakes that process for a
+# running daemon and refuses to start.
 remove_stale_pid_file() {
     local file="$1" name="$2"
     if [ -f "$file" ] && [ "$(cat "/proc/$(cat "$file")/comm" 2>/dev/null)" != "$name" ]; then rm -f "$file"; fi
 }
 
-# wait_for_daemon PID: true once it answers, false after the wait or as soon as PID is gone.
+# wait_for_daemon PID: succeeds once the daemon responds; fails on timeout or as soon as PID exits.
 wait_for_daemon() {
     local pid="$1" deadline=$((SECONDS + wait_seconds))
     while [ "$SECONDS" -lt "$deadline" ]; do
@@ -204,7 +202,7 @@ wait_for_daemon() {
 
 # --- the sample images -----------------------------------------------------
 
-# What an image of this script was made from; nothing if there is no such image.
+# Prints the digest of the inputs from which this script built an image, or nothing if the image does not exist.
 image_digest() { docker image inspect --format '{{index .Config.Labels "io.skein.digest"}}' "$1" 2>/dev/null || true; }
 
 ensure_images() {
@@ -238,8 +236,8 @@ save_images() {
     echo "$2" >"$file.digest"
 }
 
-# Static, so that it runs in an image made from nothing. A target folder of its own
-# kind (--target) keeps the flag from touching the workspace's own artefacts.
+# Linked statically, so that it runs in a scratch image. --target gives it a separate output directory, so the flag does
+# not invalidate the workspace's artefacts.
 build_sample() {
     local triple target output
     triple="$(rustc -vV | sed -n 's/^host: //p')"
@@ -268,7 +266,7 @@ build_image() {
     rm -f "$output"
 }
 
-# Without any builder an archive becomes the same image.
+# If no builder is available, imports an archive as an equivalent image.
 import_image() {
     tar -C "$1" --mode=755 -c skein-sample | docker import \
         --change 'ENTRYPOINT ["/skein-sample"]' --change 'EXPOSE 8080' --change "ENV VERSION=$2" \
@@ -277,8 +275,8 @@ import_image() {
 
 # --- a real database -------------------------------------------------------
 
-# PostgreSQL without a registry of images: Debian's server and client, their libraries, and a shell, through which the
-# programs start each other.
+# Builds a PostgreSQL image without a registry: Debian's server and client, their libraries, and a shell, which the
+# binaries use to start each other.
 ensure_postgres() {
     local start="$root/tests/postgres/start.sh" name=skein-postgres:v1 digest
     digest="$(sha256sum <"$start" | cut -c1-16)"
@@ -305,7 +303,7 @@ import_postgres() {
     rm -f "$output"
 }
 
-# unpack_postgres FOLDER: the folder exists only once it is complete.
+# unpack_postgres FOLDER: the directory exists only once it is complete.
 unpack_postgres() {
     local folder="$1.new" server packages file
     have apt-get || die "the image of PostgreSQL needs Debian's packages (no apt-get here)"
@@ -314,7 +312,7 @@ unpack_postgres() {
         apt_quietly update
     fi
     server="$(apt-cache depends postgresql | sed -nE 's/.*Depends: (postgresql-[0-9]+)$/\1/p' | head -n 1)"
-    # Without the compiler for queries, and without Perl, which only Debian's own scripts use.
+    # Omits the JIT compiler, and Perl, which only Debian's own scripts use.
     packages="$(apt-cache depends --recurse --no-recommends --no-suggests --no-conflicts --no-breaks --no-replaces --no-enhances \
         "$server" | grep -E '^(lib[^:]*|zlib1g|tzdata)$' | grep -vE 'llvm|perl|elogind|debian-installer' | sort -u)"
     say "unpacking PostgreSQL into $1"
@@ -342,7 +340,7 @@ unpack_postgres() {
 
 # --- test machines ---------------------------------------------------------
 
-# Machines run the host's programs. Without root their tests are skipped, so nothing is needed.
+# Machines run the host's binaries. Without root their tests are skipped, so nothing is needed.
 ensure_machines() {
     local pair missing=()
     is_root || return 0
@@ -380,7 +378,7 @@ ensure_current_docker() {
 
 # --- what only the benches want --------------------------------------------
 
-# ensure_unpacked PACKAGE PROGRAM: unpacked, not installed: Debian's package would start a service.
+# ensure_unpacked PACKAGE PROGRAM: only unpacks the package, because installing it would start a service.
 ensure_unpacked() {
     if have "$2" || [ -x "$(target_folder)/tools/usr/bin/$2" ]; then return 0; fi
     unpack "$1"
@@ -408,7 +406,7 @@ ensure_faketime() {
     unpack libfaketime
 }
 
-# Debian's looks for its templates in one fixed place, wherever it is itself.
+# Debian's build looks for its templates at a fixed path, regardless of where the binary is.
 ensure_alertmanager() {
     ensure_unpacked prometheus-alertmanager prometheus-alertmanager
     local folder=/usr/share/prometheus/alertmanager
@@ -418,7 +416,7 @@ ensure_alertmanager() {
     mkdir -p "$folder" && cp -R "$(target_folder)/tools$folder/." "$folder/"
 }
 
-# 19 MB; its pages are in packages of their own, which nobody needs to ask it questions.
+# 19 MB. Its web UI is in separate packages, which queries do not need.
 ensure_prometheus() { ensure_unpacked prometheus prometheus; }
 
 # The examples of the API run as users run them. PyPI has gRPC for Python, and buf.
@@ -455,7 +453,7 @@ ensure_go_client() {
     fi
     say "unpacking Go and its gRPC into $folder"
     compiler="$(apt-cache depends golang-go | sed -nE 's/.*Depends: (golang-[0-9.]+-go)$/\1/p' | head -n 1)"
-    # Of two packages with the same files the later one.
+    # If two packages contain the same files, uses the later one.
     packages="$(apt-cache depends --recurse --no-recommends --no-suggests --no-conflicts --no-breaks --no-replaces --no-enhances \
         golang-google-grpc-dev | grep -E '^golang-.*-dev$' | grep -v -- -1-3-dev | sort -u)"
     rm -rf "$folder" && mkdir -p "$folder"
@@ -492,8 +490,8 @@ ensure_rivals() {
 
 # --- main ------------------------------------------------------------------
 
-# Two runs at once would start two daemons: the second waits for the first. Whatever outlives
-# this script must not inherit the lock (9>&-).
+# Concurrent runs would start two daemons, so the second waits for the first. Processes that outlive this script must
+# not inherit the lock (9>&-).
 lock="/tmp/skein-setup.$(id -u).lock"
 if have flock; then
     exec 9>"$lock"

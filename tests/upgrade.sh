@@ -3,7 +3,7 @@
 #
 #   tests/upgrade.sh RELEASE...     a commit, which is built once, or a directory with the binaries of a release
 #
-# SKEIN_EARLIER in the environment takes the place of the arguments.
+# SKEIN_EARLIER in the environment replaces the arguments.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -14,7 +14,7 @@ build() {
     local source="$2.source" cache="$target/upgrade/cache"
     echo "building the release $1"
     rm -rf "$source" && mkdir -p "$source"/binaries
-    # With the current time, so that Cargo does not take the crates of another release from the cache.
+    # With the current time, so that Cargo does not reuse cached crates of another release.
     git archive "$1" | tar -C "$source" --touch -x
     (cd "$source" && CARGO_TARGET_DIR="$cache" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
         "${CARGO:-cargo}" build --quiet --locked -p skein-master -p skein-agent --bins)

@@ -1,7 +1,6 @@
 # shellcheck shell=bash disable=SC2034,SC2016
-# What demo.sh and down.sh share: where the demo lives and which processes are its own.
-# Sourced, not run. Only processes with a pid file in .demo/pids whose command line is the
-# one written there are ever signalled.
+# Shared by demo.sh and down.sh, which source it: the demo's directories and processes. A process is signalled only if
+# it has a pid file in .demo/pids and its command line matches the one recorded there.
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 home="$root/.demo"
@@ -16,9 +15,9 @@ base_port="${SKEIN_DEMO_PORT:-7070}"
 api_address() { echo "127.0.0.1:$((base_port + 10 * (${1#m} - 1)))"; }
 cluster_address() { echo "127.0.0.1:$((base_port + 10 * (${1#m} - 1) + 1))"; }
 all_api_addresses() { local name list=(); for name in "${masters[@]}"; do list+=("$(api_address "$name")"); done; (IFS=,; echo "${list[*]}"); }
-# Every agent listens on published ports at an address of its own: 127.0.0.11, .12, .13.
+# Every agent listens on published ports on its own address: 127.0.0.11, .12, .13.
 ingress_of() { echo "127.0.0.1${1#n}"; }
-# And has a name server at one that containers reach: 10.253.27.1, .2, .3.
+# Every agent also runs a DNS server on an address that containers can reach: 10.253.27.1, .2, .3.
 name_server_of() { echo "10.253.$((base_port >> 8)).${1#n}"; }
 # The Compose file reads it.
 export WEB_PORT=$((base_port + 30))
@@ -26,7 +25,7 @@ zone_of() { case "$1" in n1) echo a ;; n2) echo b ;; *) echo c ;; esac; }
 
 pid_of() { cat "$home/pids/$1" 2>/dev/null || true; }
 
-# True while the process NAME was started as is still the one with its pid.
+# True while the recorded pid of NAME still belongs to the process that was started.
 is_alive() {
     local pid command
     pid="$(pid_of "$1")"
@@ -47,7 +46,7 @@ end() {
     rm -f "$home/pids/$1"
 }
 
-# A command in a session of its own, with a log and a pid file: it outlives this script.
+# Starts a command in its own session, with a log and a pid file, so that it outlives this script.
 launch() {
     local name="$1"
     shift
@@ -60,7 +59,7 @@ demo_containers() {
     [ -z "$cluster" ] || docker ps --no-trunc --filter "label=io.skein.cluster=$cluster" "$@"
 }
 
-# A client newer than the daemon may have to be told which version to speak (see setup.sh).
+# A client that is newer than the daemon may need an explicit API version (see setup.sh).
 agree_with_docker() {
     local version
     if docker version >/dev/null 2>&1; then return 0; fi

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Demonstrates Skein on this machine: three masters and three agents of a secured cluster run a
-# service from a Compose file on one Docker daemon, and survive the death of the leader, of a
-# container and of an agent. Installs Docker if it is missing, and compiles the programs.
+# Demonstrates Skein on this machine: three masters and three agents of a secured cluster run a service from a Compose
+# file on one Docker daemon, and survive the loss of the leader, a container and an agent. Installs Docker if it is
+# missing, and compiles the binaries.
 #
-# Every line with a check mark was checked, and the exit code is 0 only if all of them were true. The
-# cluster keeps running, and the last lines name commands to try.
+# Every line with a check mark was verified, and the exit code is 0 only if all checks passed. The cluster keeps
+# running, and the last lines suggest commands to try.
 #
-# SKEIN_DEMO_PORT=7070  first of the ports of the masters (see common.sh)
+# SKEIN_DEMO_PORT=7070  the masters' first port (see common.sh)
 
 set -euo pipefail
 # shellcheck source=tests/demo/common.sh
@@ -25,7 +25,7 @@ else
     bold='' fact='' green='' red='' dim='' plain='' erase=''
 fi
 step() { printf '\n%s%s%s\n' "$bold" "$*" "$plain"; }
-# run COMMAND...: shows a command as the reader would type it. Its output is in a log, and here if it fails.
+# run COMMAND...: shows a command as the reader would type it. Its output is logged, and printed on failure.
 run() {
     printf '%s   $ %s%s\n' "$dim" "$*" "$plain"
     "$@" >"$home/logs/command.log" 2>&1 || { cat "$home/logs/command.log" >&2; stop_with "this command failed"; }
@@ -33,8 +33,8 @@ run() {
 # show COMMAND...: as `run`, with the output.
 show() { run "$@"; sed 's/^/   /' "$home/logs/command.log"; }
 
-# verify CLAIM COMMAND...: every claim goes through here. TIME in it is the time since `begin`, and REQUESTS the
-# number of answers that clients got.
+# verify CLAIM COMMAND...: checks a claim. In CLAIM, TIME is replaced with the time since `begin`, and REQUESTS with the
+# number of responses that clients received.
 verify() {
     local claim="$1" mark="$green✓$plain"
     shift
@@ -61,7 +61,7 @@ elapsed() {
     ms=$(($(now_ms) - began))
     if [ "$ms" -lt 60000 ]; then printf '%d.%d s' $((ms / 1000)) $((ms % 1000 / 100)); else printf '%d min %d s' $((ms / 60000)) $((ms / 1000 % 60)); fi
 }
-# within SECONDS COMMAND...: asks until it is true, false when the time is over.
+# within SECONDS COMMAND...: retries until the command succeeds, and fails on timeout.
 within() {
     local until
     until=$(($(now_ms) + $1 * 1000))
@@ -72,16 +72,16 @@ within() {
     done
 }
 
-# --- what the cluster and Docker say ---------------------------------------
+# --- querying the cluster and Docker ---------------------------------------
 
 skein() { "$bin/skein" "$@"; }
 json() { skein "$@" -o json 2>/dev/null || true; }
 leader() { json cluster status | jq -r '.leader // ""'; }
 has_leader() { [ -n "$(leader)" ]; }
 nodes_ready() { [ "$(json node ls | jq '[.[] | select(.liveness == "LIVENESS_READY")] | length')" = "$1" ]; }
-# The instances that shall run and are healthy.
+# The instances that should run and are healthy.
 instances() { json service ps "$service" | jq -c '.[] | select(.desired == "DESIRED_RUN" and .observed.phase == "PHASE_READY")'; }
-# "container id, start, pid" of each that runs: a restart changes the line.
+# "container id, start, pid" of each running container. A restart changes the line.
 containers() {
     local ids
     mapfile -t ids < <(demo_containers --quiet)
@@ -137,10 +137,10 @@ form_cluster() {
     begin
     "$bin/skein-master" new-key "$home/cluster.key"
     for name in "${masters[@]}"; do start_master "$name"; done
-    # The user of a master needs no login on the master's own socket.
+    # The user who runs a master does not need to log in on its Unix socket.
     SKEIN_MASTERS="unix:$home/m1.sock"
     verify "the masters have elected a leader after TIME" within 20 has_leader
-    # It prints `skein login` with the text that the new user needs.
+    # Prints the `skein login` command for the new user.
     login="$(skein user add demo --role admin 2>/dev/null || true)"
     skein login "${login##* }" >/dev/null 2>&1 || stop_with "the demo cannot log in"
     SKEIN_MASTERS="$(all_api_addresses)"
@@ -152,7 +152,7 @@ form_cluster() {
     verify "3 nodes have joined after TIME" within 20 nodes_ready 3
 }
 
-# What a client says that does not have the demo's login: "TLS_REQUIRED" or "NO_TOKEN" is in it.
+# Prints the error that an unauthenticated client gets. It contains "TLS_REQUIRED" or "NO_TOKEN".
 as_stranger() { env SKEIN_CONTEXTS=/dev/null "$@" "$bin/skein" service ls 2>&1 || true; }
 refuses_strangers() {
     [[ "$(as_stranger)" = *TLS_REQUIRED* ]] \
@@ -168,7 +168,7 @@ deploy() {
     verify "3 instances are healthy after TIME, each on another node" runs_everywhere
     verify "port $WEB_PORT of each node balances: of 30 requests, each instance answers 10" is_balanced
     show skein service ps "$service"
-    # Only an agent that runs as root can give services a name.
+    # Service discovery by name requires an agent that runs as root.
     [ "$(id -u)" != 0 ] || verify "containers reach the service by its name: http://web:8080" within 10 is_found_by_name
     before="$(containers)"
     begin
@@ -187,12 +187,12 @@ is_balanced() {
     done
 }
 
-# The answer comes from another container than the one that asks.
+# The response must come from a container other than the client's.
 is_found_by_name() { skein exec "$service.1" /skein-sample get http://web:8080/ 2>/dev/null | jq -e '.hostname | test("^demo-web-[23]$")' >/dev/null; }
 
-# send_requests NODE RATE: so many a second to its published port, until `answered` is called.
+# send_requests NODE RATE: sends RATE requests per second to the node's published port until `answered` is called.
 send_requests() {
-    # By lines: it is ended in the middle.
+    # Line-buffered, because curl is killed before it finishes.
     stdbuf --output=L curl --silent --rate "$2/s" --max-time 3 --output /dev/null --write-out '%{http_code}\n' \
         "http://$(ingress_of "$1"):$WEB_PORT/?[1-100000]" >"$home/answers" &
     clients=$!
@@ -205,7 +205,7 @@ all_answered() {
 
 try_change() { skein service scale --detach "$service=6" >/dev/null 2>&1; }
 
-# The master itself says that it has applied what the leader has.
+# Checks that the master reports having caught up with the leader.
 caught_up() {
     local index
     index="$(json cluster status | jq -r .appliedIndex)"

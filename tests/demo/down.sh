@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Ends the demo and removes every trace: its processes, its containers, .demo/.
-# Touches nothing that the demo did not make.
+# Stops the demo and removes its processes, its containers and .demo/. Touches nothing that the demo did not create.
 
 set -euo pipefail
 # shellcheck source=tests/demo/common.sh
@@ -9,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 cd "$root"
 [ -d "$home" ] || exit 0
 if command -v docker >/dev/null; then agree_with_docker; fi
-# Agents first, so that they restart nothing of what is removed below.
+# Agents first, so that they do not restart the containers that are removed below.
 for name in "${agents[@]}" "${masters[@]}"; do
     if is_alive "$name"; then echo "demo-down: ending $name"; fi
     end "$name" TERM
@@ -20,7 +19,7 @@ for node in "$home"/pool/burst/*/; do
     SKEIN_ACTION=delete SKEIN_POOL=burst SKEIN_NODE="$(basename "$node")" examples/pools/local-pool "$home/pool" skein-agent
 done
 for name in "${agents[@]}"; do
-    # Agents of other users have added no addresses to the loopback interface.
+    # Agents that do not run as root add no addresses to the loopback interface.
     if [ "$(id -u)" = 0 ] && [ -x "$bin/skein-agent" ] && [ -d "$home/$name" ]; then "$bin/skein-agent" uninstall --data-dir "$home/$name" >/dev/null || true; fi
 done
 mapfile -t containers < <(demo_containers --all --quiet)

@@ -1,5 +1,6 @@
 # shellcheck shell=bash disable=SC2154
-# Sets up Docker beside the compiler, and shows how far both are. Sourced by demo.sh, which prints.
+# Sets up Docker while the binaries compile, and shows the progress of both. Sourced by demo.sh, which defines the
+# output functions.
 
 setup_log="$home/logs/setup.log"
 compiler_log="$home/logs/compiler.log"
@@ -15,9 +16,9 @@ prepare() {
     command -v cc >/dev/null || tests/setup.sh docker
     if ! { tests/setup.sh docker && tests/setup.sh images; }; then touch "$home/setup-failed"; fi >"$setup_log" 2>&1 &
     setup=$!
-    # The progress bar is read from the log. The tests would take longer to compile than these programs.
-    # What only helps to debug them, or to compile them again, would take a quarter of the time. So
-    # would code that survives a panic: the demo's programs end at one. With huge pages the compiler has fewer page faults.
+    # The progress bar is read from the log. Only the binaries are built, because the tests take longer to compile.
+    # Debug assertions and incremental compilation would take a quarter of the time, and so would unwinding, so the
+    # demo's binaries abort on panic. Huge pages reduce the compiler's page faults.
     CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_PANIC=abort \
         CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false MALLOC_CONF=thp:always \
         CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Starts PostgreSQL as its official image does: an empty volume first gets a database with the name
-# $POSTGRES_DB. Everybody may log in, because only tests run this image.
+# Starts PostgreSQL as its official image does: an empty volume first gets a database with the name $POSTGRES_DB.
+# Authentication is disabled, because only tests run this image.
 set -eu
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
     initdb --username=postgres --auth=trust --encoding=UTF8 --no-locale

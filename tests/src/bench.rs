@@ -1,7 +1,7 @@
-//! Measures the speed and the resource usage of Skein beside other software, and prints tables.
+//! Benchmarks Skein's speed and resource usage against other software, and prints tables.
 //!
-//! Invariant: only release binaries are measured. Figures are printed and never asserted, so no test
-//! depends on the speed of a machine.
+//! Invariant: only release binaries are measured. Results are printed and never asserted, so no test depends on the
+//! speed of a machine.
 
 mod balance;
 mod continuity;
@@ -53,7 +53,7 @@ pub enum Bench {
     Continuity,
 }
 
-/// How much is measured.
+/// The size and duration of the benchmarks.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     pub rounds: usize,

@@ -1,8 +1,8 @@
-//! Faults on the processes, machines and network of three masters, while clients write, read and watch.
+//! Injects faults into the processes, machines and network of three masters, while clients write, read and watch.
 //!
-//! Invariant: each case begins with a new cluster and ends with a healed one. What the clients saw is compared with what
-//! a single machine could have answered.
-//! Deliberately not here: containers and agents (`soak`), thousands of random faults on the decisions (`sim`).
+//! Invariant: each case starts with a new cluster and ends with a healed one. What the clients saw is compared with
+//! what a single machine could have returned.
+//! See `soak` for faults of containers and agents, and `sim` for thousands of random faults in the decision logic.
 
 mod fault;
 mod history;
@@ -17,7 +17,7 @@ pub use self::fault::Case;
 use self::history::History;
 use crate::deployment::{Deployment, Options};
 
-/// Faults of one case and seed.
+/// Number of faults per case and seed.
 const STRIKES: usize = 3;
 
 /// One line of the table.
@@ -28,11 +28,11 @@ pub struct CaseReport {
     pub reads: u64,
     /// The longest time in which no write was acknowledged.
     pub longest_gap: Duration,
-    /// Each broken promise, with its seed.
+    /// Each violated guarantee, with its seed.
     pub violations: Vec<String>,
 }
 
-/// Runs one case with several seeds, beginning with the first one.
+/// Runs one case with several seeds, starting with the first one.
 ///
 /// # Errors
 /// When the masters cannot be started or do not recover.
@@ -56,7 +56,7 @@ async fn run_once(case: Case, seed: u64) -> Result<history::Summary> {
     for _ in 0..STRIKES {
         fault::strike(case, &masters, &mut random).await?;
         masters.leader().await.context("the masters do not recover")?;
-        // The clients notice what the fault left behind.
+        // Lets the clients observe the state after the fault.
         history.progress().await?;
     }
     let record = history.end().await;

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a write that returned `Ok` was acknowledged. Each intended write has one `request_id`, whichever masters
 //! it is sent to and however often.
-//! Deliberately not here: watches (`watch`), and deployments from Compose files (`skein`, through `process`).
+//! See `watch` for watches. Compose files are deployed with `skein`, through `process`.
 
 use std::{
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -21,7 +21,7 @@ use tonic::{
 };
 use tonic_types::StatusExt as _;
 
-/// Timeout of one call. A master that is stopped with SIGSTOP does not answer at all.
+/// Timeout of one call. A master that is stopped with SIGSTOP never responds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a call is retried: one and a half elections.
@@ -45,7 +45,7 @@ macro_rules! ask {
 #[derive(Debug)]
 pub struct Client {
     masters: Vec<Channel>,
-    /// Index of the master that answered last.
+    /// Index of the master that responded last.
     current: AtomicUsize,
     patience: Duration,
     run: u64,
@@ -70,7 +70,7 @@ impl Client {
         }
     }
 
-    /// Sets how long calls are retried. With zero, every master is asked at most once.
+    /// Sets how long calls are retried. With zero, every master is tried at most once.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
@@ -104,10 +104,10 @@ impl Client {
         format!("test-{:016x}-{}", self.run, self.requests.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Retries `call` on the masters in turn while a later answer may be different.
+    /// Retries `call` on the masters in turn while a later response may be different.
     ///
     /// # Errors
-    /// The first final error, or the last error when the time for retries is over.
+    /// The first non-retryable error, or the last error when the retry timeout expires.
     pub async fn call<T, F>(&self, mut call: impl FnMut(Channel) -> F) -> Result<T, Status>
     where
         F: Future<Output = Answer<T>> + Send,
@@ -125,7 +125,7 @@ impl Client {
                     if tried >= self.masters.len() && start.elapsed() >= self.patience {
                         return Err(status);
                     }
-                    tokio::time::sleep(PAUSE).await; // polls: the masters, until one answers
+                    tokio::time::sleep(PAUSE).await; // polls: the masters, until one responds
                 }
             }
         }
@@ -196,7 +196,7 @@ impl Client {
         answer.service.ok_or_else(|| absent("service"))
     }
 
-    /// Returns the kept runs of a scheduled job, ordered by due time.
+    /// Returns the retained runs of a scheduled job, ordered by due time.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -208,7 +208,7 @@ impl Client {
         Ok(runs)
     }
 
-    /// Returns all instances of a service, including those that have ended.
+    /// Returns all instances of a service, including those that have terminated.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -315,7 +315,7 @@ impl Client {
     /// Returns the status of the control plane as one master reports it.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// When it does not respond.
     pub async fn status(&self, master: usize) -> Result<v1::GetStatusResponse, Status> {
         Ok(self.cluster(master).get_status(v1::GetStatusRequest {}).await?.into_inner())
     }

@@ -1,9 +1,9 @@
 //! Runs a cluster in this process: real masters with real gRPC and real disks, real agents, and in-memory container
 //! engines.
 //!
-//! Invariant: every master and agent has its own runtime. [`Cluster::kill_master`] can therefore end a master between
+//! Invariant: every master and agent has its own runtime. [`Cluster::kill_master`] can therefore kill a master between
 //! any two steps, like `kill -9`. An engine outlives its agent, as Docker does.
-//! Deliberately not here: separate processes (`deployment`), and the expectations of tests.
+//! See `deployment` for separate processes.
 
 mod machine;
 
@@ -23,7 +23,7 @@ use crate::{
     watch::Watcher,
 };
 
-/// Silence after which a node counts as down. Short for fast tests, but long enough for two busy cores.
+/// Heartbeat timeout after which a node is marked as down. Short for fast tests, but long enough for two busy cores.
 pub const NODE_DOWN_AFTER: Duration = Duration::from_secs(3);
 pub const HEARTBEAT: Duration = Duration::from_millis(300);
 const LIMIT: Duration = Duration::from_secs(20);
@@ -123,7 +123,7 @@ impl Cluster {
         Client::new([self.masters[index].api.address()])
     }
 
-    /// Kills a master like `kill -9`: it sends no goodbye and finishes no work.
+    /// Kills a master like `kill -9`: it neither notifies its peers nor finishes its work.
     ///
     /// # Errors
     /// When it does not run.
@@ -135,7 +135,7 @@ impl Cluster {
     /// When it does not start, with its reason.
     pub async fn start_master(&mut self, index: usize) -> Result<()> {
         let master = &mut self.masters[index];
-        // The killed master may keep its folder locked for a moment.
+        // The killed master may keep its directory locked for a moment.
         let what = format!("{} starts", master.name);
         wait::until(&what, LIMIT, async || master.start().await.map_err(|error| format!("{error:#}"))).await
     }
@@ -149,7 +149,7 @@ impl Cluster {
         let file = self.folder.path().join("backup");
         std::fs::write(&file, backup)?;
         let master = &self.masters[index];
-        // The killed master may keep its folder locked for a moment.
+        // The killed master may keep its directory locked for a moment.
         wait::until("the restore", LIMIT, async || {
             master.restore(&file).await.map_err(|error| format!("{error:#}"))
         })
@@ -232,7 +232,7 @@ impl Cluster {
         self.agent_mut(name)?.start().await
     }
 
-    /// Starts all agents that do not run, concurrently.
+    /// Starts all agents that are not running, concurrently.
     ///
     /// # Errors
     /// When one does not start.
@@ -279,7 +279,7 @@ impl Cluster {
     /// Waits until the service no longer exists.
     ///
     /// # Errors
-    /// When it still exists after the time limit.
+    /// When it still exists after the timeout.
     pub async fn gone(&self, service: &str) -> Result<()> {
         wait::until(&format!("{service} is forgotten"), LIMIT, async || {
             match self.client.service(service).await {
@@ -337,7 +337,7 @@ impl Cluster {
         .await
     }
 
-    /// Ends the process in the container of an instance.
+    /// Makes the process in an instance's container exit.
     ///
     /// # Errors
     /// When none runs.
@@ -349,10 +349,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends all masters and agents gracefully. Every test calls this last.
+    /// Stops all masters and agents gracefully. Every test calls this last.
     ///
     /// # Errors
-    /// The first that does not end in time.
+    /// When one of them does not stop in time.
     pub async fn stop(mut self) -> Result<()> {
         for machine in &mut self.agents {
             machine.agent.end().await?;

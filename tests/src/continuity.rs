@@ -1,8 +1,8 @@
 //! Sends continuous requests to ten instances behind the published port of every node, while the service goes through
 //! rollouts in both orders, scaling, a drain, a killed instance, and dead masters.
 //!
-//! Invariant: a step counts the requests that were answered between its start and its end.
-//! Deliberately not here: how many requests may fail (see `e2e/continuity` and `make bench`).
+//! Invariant: a step counts the requests that completed between its start and its end.
+//! See `e2e/continuity` and `make bench` for how many requests may fail.
 
 use std::time::{Duration, Instant};
 
@@ -181,7 +181,7 @@ async fn drain(cluster: &Deployment, node: &str) -> Result<()> {
     cluster.skein(&["node", "activate", node]).await.map(drop)
 }
 
-/// Waits until `count` instances with this image are Ready, and all replaced ones have ended.
+/// Waits until `count` instances with this image are Ready, and all replaced ones have stopped.
 async fn ready(cluster: &Deployment, count: usize, tag: &str) -> Result<()> {
     let image = format!("skein-sample:{tag}");
     wait::until(&format!("{count} run {image}"), LIMIT, async || {

@@ -36,7 +36,7 @@ pub struct Death {
     pub tries: u64,
 }
 
-/// Kills `kills` instances one after the other, under this traffic through all nodes. The agents must serve `/metrics`.
+/// Kills `kills` instances one at a time, under this traffic through all nodes. The agents must serve `/metrics`.
 ///
 /// # Errors
 /// When the service does not start, or a node never removes an endpoint.

@@ -34,7 +34,7 @@ const KEY: &str = "cluster.key";
 /// Where the machines have [`Options::earlier`].
 pub const EARLIER_BINARIES: &str = "/opt/earlier";
 
-/// How a cluster differs from one in plain text with default settings.
+/// How a cluster differs from a plaintext cluster with default settings.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     /// Additional lines of `master.toml` and `agent.toml`.
@@ -58,7 +58,8 @@ pub struct Deployment {
     pub agents: Vec<Unit>,
     pub cluster_id: String,
     pub client: Arc<Client>,
-    /// Where the client and `skein` have all permissions: the API, or each master's socket in a secured cluster.
+    /// Addresses at which the client and `skein` have admin access: the API, or each master's socket in a secured
+    /// cluster.
     admin_addresses: Vec<String>,
     directory: PathBuf,
 }

@@ -51,7 +51,7 @@ pub struct Docker {
 
 impl Docker {
     /// # Errors
-    /// When no daemon answers.
+    /// When the daemon is unreachable.
     pub async fn connect(machine: &str, socket: PathBuf) -> Result<Self> {
         let client = bollard::Docker::connect_with_host(&format!("unix://{}", socket.display()))?;
         let client = client.negotiate_version().await.with_context(|| format!("Docker on {machine}"))?;
@@ -61,7 +61,7 @@ impl Docker {
     /// Returns the containers with these labels, including stopped ones, ordered by id.
     ///
     /// # Errors
-    /// When Docker does not answer.
+    /// When Docker does not respond.
     pub async fn with_labels(&self, labels: &[(&str, &str)]) -> Result<Vec<Container>> {
         let labels = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let filters = HashMap::from([("label".to_owned(), labels)]);
@@ -82,7 +82,7 @@ impl Docker {
     /// Returns one container, or `None` if it no longer exists.
     ///
     /// # Errors
-    /// When Docker does not answer.
+    /// When Docker does not respond.
     pub async fn inspect(&self, id: &str) -> Result<Option<Container>> {
         match self.client.inspect_container(id, None).await {
             Ok(seen) => Ok(Some(view(&self.machine, seen))),
@@ -91,10 +91,10 @@ impl Docker {
         }
     }
 
-    /// Kills the process of a container like `docker kill`. Does nothing if it has already ended.
+    /// Kills the process of a container like `docker kill`. Does nothing if it has already exited.
     ///
     /// # Errors
-    /// When Docker refuses.
+    /// When Docker rejects the request.
     pub async fn kill(&self, id: &str) -> Result<()> {
         let options = KillContainerOptionsBuilder::new().signal("SIGKILL").build();
         match self.client.kill_container(id, Some(options)).await {
@@ -108,7 +108,7 @@ impl Docker {
     /// Removes a container like `docker rm -f`, with its anonymous volumes.
     ///
     /// # Errors
-    /// When Docker refuses.
+    /// When Docker rejects the request.
     pub async fn remove(&self, id: &str) -> Result<()> {
         let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
         match self.client.remove_container(id, Some(options)).await {
@@ -122,7 +122,7 @@ impl Docker {
     /// Starts a container that does not belong to the cluster, and returns its id.
     ///
     /// # Errors
-    /// When Docker refuses.
+    /// When Docker rejects the request.
     pub async fn run_foreign(&self, name: &str, image: &str, labels: &[(&str, &str)]) -> Result<String> {
         let options = CreateContainerOptionsBuilder::new().name(name).build();
         let body = ContainerCreateBody {

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a kill drops the runtime with every task wherever it waits, so no task can finish its work. An engine
 //! outlives its agent, as Docker does.
-//! Deliberately not here: settings, and the decision when to kill what.
 
 use std::{fmt, time::Duration};
 
@@ -23,7 +22,7 @@ pub struct OwnRuntime(Option<Runtime>);
 
 impl OwnRuntime {
     /// # Errors
-    /// When the system starts no further thread.
+    /// When the runtime's threads cannot be created.
     pub fn new(name: &str) -> Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
         runtime.context("a runtime").map(|runtime| Self(Some(runtime)))
@@ -38,10 +37,10 @@ impl OwnRuntime {
         runtime.spawn(work).await.context("it panicked")
     }
 
-    /// Runs a future that ends what runs here. `name` is for the error.
+    /// Runs a future that shuts down the hosted master or agent. `name` is used in the error.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// When it does not finish in time.
     pub async fn end(&self, name: &str, ending: impl Future<Output = ()> + Send + 'static) -> Result<()> {
         let ended = tokio::time::timeout(END_LIMIT, self.run(ending)).await;
         ended.with_context(|| format!("{name} does not end"))?
@@ -84,7 +83,7 @@ impl HostedAgent {
     }
 
     /// # Errors
-    /// When it runs already or does not start.
+    /// When it is already running or does not start.
     pub async fn start(&mut self, config: AgentConfig) -> Result<()> {
         ensure!(self.running.is_none(), "{} runs already", self.name);
         let own = OwnRuntime::new(&self.name)?;
@@ -102,10 +101,10 @@ impl HostedAgent {
         own.kill().await
     }
 
-    /// Ends the agent as SIGTERM does. Does nothing if it does not run.
+    /// Stops the agent as SIGTERM does. Does nothing if it is not running.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// When it does not stop in time.
     pub async fn end(&mut self) -> Result<()> {
         let Some((own, handle)) = self.running.take() else { return Ok(()) };
         own.end(&self.name, handle.stop()).await

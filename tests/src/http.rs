@@ -1,7 +1,7 @@
 //! A minimal HTTP client for requests to the sample service.
 //!
 //! Invariant: each request uses its own connection and has a timeout.
-//! Deliberately not here: HTTP features that the sample service does not use.
+//! It supports only the HTTP features that the sample service uses.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the body of an answer with status 200.
+/// Returns the body of a response with status 200.
 ///
 /// # Errors
-/// When there is no connection, no answer in time, or another status.
+/// When there is no connection, no response in time, or another status.
 pub async fn get(address: &str, path: &str) -> Result<String> {
     get_with(address, path, "").await
 }

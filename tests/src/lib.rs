@@ -1,7 +1,7 @@
 //! The test harness of Skein.
 //!
 //! Invariant: the harness makes no decisions for the cluster. It only starts it, sends requests, causes faults and
-//! waits. Only `wait` sleeps. Everything that a test starts ends with the test.
+//! waits. Only `wait` sleeps. Everything that a test starts is stopped when the test finishes.
 
 pub mod bench;
 pub mod chaos;

@@ -28,9 +28,9 @@ pub use self::{
     unit::Unit,
 };
 
-/// Where every machine has the directory [`Machines::shared`].
+/// The mount point of [`Machines::shared`] on every machine.
 pub const SHARED: &str = "/mnt";
-/// Where every machine has the binaries of this build.
+/// The directory with this build's binaries on every machine.
 pub const BINARIES: &str = "/opt/skein";
 
 /// Returns why this process cannot run machines, if it cannot.

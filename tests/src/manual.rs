@@ -125,8 +125,7 @@ fn blocks(page: &str) -> Vec<Block> {
     blocks
 }
 
-/// Splits a block into commands. One that ends with a backslash goes on in the next line, and so does one with a text
-/// between `<<'EOF'` and `EOF`.
+/// Splits a block into commands. A command spans several lines if it has a trailing backslash or a heredoc (`<<'EOF'`).
 fn commands(text: &str) -> Vec<String> {
     let (mut commands, mut command) = (Vec::new(), String::new());
     for line in text.lines() {

@@ -2,8 +2,8 @@
 //!
 //! Invariant: while a [`Port`] exists, no other run of this harness gets the same number. The system never uses it for
 //! an outgoing connection, because those ports are above [`RANGE`]. A killed master can therefore bind its port again.
-//! Deliberately not here: ports of containers (20000 to 32000, chosen by the cluster), and any dependency on this
-//! crate, because the tests of agents and masters also include this file.
+//! Containers use ports 20000 to 32000, which the cluster assigns. This file must not depend on the rest of the crate,
+//! because the agent's and the master's tests also include it.
 
 use std::{
     fmt,

@@ -1,7 +1,7 @@
-//! Runs one of our programs as a process that can be killed and restarted, and keeps its output.
+//! Runs one of our binaries as a process that can be killed and restarted, and keeps its output.
 //!
 //! Invariant: signals are sent only to a child that this value started and has not reaped yet, so the pid cannot belong
-//! to another process. Dropping the value ends the process.
+//! to another process. Dropping the value kills the process.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -14,15 +14,15 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::{log, wait};
 
-/// Time limit for a program to end after it was asked to.
+/// How long a process may take to exit after it was asked to.
 const END_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time limit of a command. Many commands wait until the cluster has reached the desired state.
+/// Timeout of a command. Many commands wait until the cluster has reached the desired state.
 const RUN_TIMEOUT: Duration = Duration::from_mins(3);
 
-/// Returns the path of a binary, which is in the folder above that of the test executables.
+/// Returns the path of a binary, which is in the parent of the test executables' directory.
 ///
 /// # Errors
-/// When this executable has no parent folder.
+/// When this executable has no parent directory.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe().context("the path of this executable")?;
     // The path is target/debug/deps/<test> or target/debug/<program>.
@@ -93,7 +93,7 @@ impl Process {
         Ok(())
     }
 
-    /// Returns whether the process runs. Returns false if it ended by itself.
+    /// Returns whether the process is running. Returns false if it has exited on its own.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
@@ -118,10 +118,10 @@ impl Process {
         Ok(())
     }
 
-    /// Sends SIGTERM, and waits until the process has ended.
+    /// Sends SIGTERM, and waits until the process has exited.
     ///
     /// # Errors
-    /// When it does not run or does not end.
+    /// When it is not running or does not exit.
     pub async fn end(&mut self) -> Result<ExitStatus> {
         self.signal("TERM")?;
         self.ended().await
@@ -141,10 +141,10 @@ impl Process {
         self.ended().await
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits until the process exits on its own.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// When it does not exit in time.
     pub async fn ended(&mut self) -> Result<ExitStatus> {
         let name = self.name.clone();
         let Some(child) = self.child.as_mut() else { bail!("{name} does not run") };
@@ -185,17 +185,17 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // The kill fails if the process has already ended, which is fine.
+            // The kill fails if the process has already exited, which is fine.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// Runs one of our programs in `folder` until it ends.
+/// Runs one of our binaries in `folder` until it exits.
 ///
 /// # Errors
-/// When it cannot be started or does not end. The caller checks the exit code.
+/// When it cannot be started or does not exit. The caller checks the exit code.
 pub async fn run(
     program: &str,
     arguments: &[&str],

@@ -1,7 +1,6 @@
 //! A client that learns the API only from a master's server reflection, with JSON in both directions, like grpcurl.
 //!
 //! Invariant: it uses no generated code of `skein.v1`.
-//! Deliberately not here: the requests of the tests.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +86,7 @@ impl Reflected {
         self.find(method).is_some_and(|method| method.input().get_field_by_name(field).is_some())
     }
 
-    /// Returns the first answer to a request, or `{}` if a stream ends without one.
+    /// Returns the first response to a request, or `{}` if a stream ends without one.
     ///
     /// # Errors
     /// The error of the master, or INVALID_ARGUMENT if the JSON does not fit the request message.
@@ -121,7 +120,7 @@ async fn ask(channel: &Channel, question: MessageRequest) -> Result<MessageRespo
     Ok(answer)
 }
 
-/// Encodes messages from their descriptions. Contains the description of the answer.
+/// Encodes messages from their descriptions. Contains the description of the response.
 #[derive(Debug, Clone)]
 struct Dynamic(MessageDescriptor);
 

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a seed repeats a run exactly. There is no clock, no randomness except [`dice`], and no map with random
 //! order.
-//! Deliberately not here: gRPC, openraft, Docker and tokio, which the integration and end-to-end tests cover.
+//! The integration and end-to-end tests cover gRPC, openraft, Docker and tokio.
 
 mod autoscale;
 mod balancers;
@@ -55,7 +55,7 @@ pub use self::{
 const EPOCH: u64 = 1_800_000_000_000;
 /// Every clock is ahead of real time by up to this.
 const SKEW: u64 = 4_000;
-/// Time limit for convergence: more than twice the longest backoff.
+/// Timeout for convergence: more than twice the longest backoff.
 const PEACE_LIMIT: u64 = 40 * 60_000;
 /// The cluster must stay converged for this time.
 const STAYS: u64 = 30_000;
@@ -118,7 +118,7 @@ pub struct Settings {
     pub fault_every: u64,
     /// Duration of the phase with faults, in milliseconds.
     pub trouble: u64,
-    /// The network repeats and reorders messages within a stream.
+    /// The network duplicates and reorders messages within a stream.
     pub hostile: bool,
     /// Startup and liveness probes of containers can fail.
     pub illness: bool,
@@ -210,7 +210,7 @@ pub struct World {
     unhealthy: BTreeSet<String>,
     illness: bool,
     mixed: bool,
-    /// When each instance was first told to stop.
+    /// When each instance was first instructed to stop.
     stop_wished: BTreeMap<InstanceId, u64>,
     /// Containers that started after the death of the agent that had requested the start.
     late_starts: BTreeSet<String>,
@@ -448,7 +448,7 @@ impl World {
 
     fn look_for_peace(&mut self) {
         self.resume_rollouts();
-        // A rollout may have gone back to a spec that cannot run.
+        // A rollout may have rolled back to a spec that cannot run.
         let is_bad = self.repair_one();
         match self.unrest() {
             None if !is_bad => self.peace = Some(self.now),
@@ -476,7 +476,7 @@ impl World {
         if !self.nodes[node].powered || self.nodes[node].cut[way as usize] {
             return self.network.break_lane(stream, way);
         }
-        // A second Hello would end the stream, so even a hostile network does not repeat it.
+        // A second Hello would close the stream, so even a hostile network does not duplicate it.
         let copies = if matches!(message, Message::Hello { .. }) { 1 } else { 2 };
         let deliveries = self.network.deliveries(stream, way, self.now, &mut self.dice);
         for at in deliveries.into_iter().take(copies) {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: there are two services. `busy` is scaled all the time, `still` never. If a container of `still` changes
 //! without having been killed by the test, the control plane caused it, which is a failure.
-//! Deliberately not here: the command line (`bin/harness/soak`) and the parts (`soak/{writer,fault,verdict}`).
+//! See `bin/harness/soak` for the command line.
 
 mod fault;
 mod verdict;

@@ -1,7 +1,6 @@
 //! Builds service specs for tests concisely.
 //!
 //! Invariant: fields that a test does not set are absent in the request, so the API applies its defaults.
-//! Deliberately not here: validation, which the masters do, and Compose files, which the CLI reads.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use skein_proto::v1::{Instance, Node};
 
 use crate::{client::Client, wait, watch};
 
-/// Waits until a service has exactly this many Ready instances, and no others are wanted.
+/// Waits until a service has exactly this many Ready instances, and no others are desired.
 ///
 /// # Errors
 /// When this state is not reached in time.

@@ -7,10 +7,10 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-/// Returns a program from `PATH`, or from `tools` in the target folder.
+/// Returns a program from `PATH`, or from `tools` in the target directory.
 ///
 /// # Errors
-/// When it is in neither. The error says how to install it.
+/// When it is in neither. The error explains how to install it.
 pub fn find(program: &str, step: &str) -> Result<PathBuf> {
     let own = env::current_exe()?;
     let unpacked = own.ancestors().skip(1).take(4).map(|folder| folder.join("tools/usr/bin").join(program));
@@ -20,10 +20,10 @@ pub fn find(program: &str, step: &str) -> Result<PathBuf> {
     found.with_context(|| format!("there is no {program}: run `tests/setup.sh {step}`, or install it"))
 }
 
-/// Returns a file or folder from `tools` in the target folder.
+/// Returns a file or directory from `tools` in the target directory.
 ///
 /// # Errors
-/// When it does not exist. The error says how to install it.
+/// When it does not exist. The error explains how to install it.
 pub fn unpacked(path: &str, step: &str) -> Result<PathBuf> {
     let own = env::current_exe()?;
     let found = own.ancestors().skip(1).take(4).map(|folder| folder.join("tools").join(path));
@@ -34,7 +34,7 @@ pub fn unpacked(path: &str, step: &str) -> Result<PathBuf> {
 /// Returns a shared library of Debian, installed or unpacked.
 ///
 /// # Errors
-/// When it is neither. The error says how to install it.
+/// When it is neither. The error explains how to install it.
 pub fn library(path: &str, step: &str) -> Result<PathBuf> {
     let path = format!("usr/lib/{}-linux-gnu/{path}", env::consts::ARCH);
     let installed = Path::new("/").join(&path);

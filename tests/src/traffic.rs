@@ -1,9 +1,9 @@
 //! Clients that send requests continuously, over persistent and new connections. They alternate between reads and
 //! writes; a balancer must not retry the writes.
 //!
-//! Invariant: everything except a complete answer with status 200 within the time limit is a failure, and its reason is
-//! kept. The number of requests is counted too, so that a run without failures shows what it covers. Deliberately not
-//! here: speed (`bench`).
+//! Invariant: everything except a complete response with status 200 within the timeout is a failure, and its reason is
+//! kept. The number of requests is counted too, so that a run without failures shows what it covers.
+//! See `bench` for performance.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Time limit from opening a connection to the last byte of the answer. Two lost packets at the start alone cost 3 s.
+/// Timeout from opening a connection to the last byte of the response. Two lost packets at the start alone cost 3 s.
 const LIMIT: Duration = Duration::from_secs(5);
 /// Number of failures whose reasons are kept.
 const KEPT: usize = 20;
@@ -42,13 +42,13 @@ pub struct Counts {
     pub failed: usize,
     /// Failed POST requests, which are part of `failed`. A killed instance loses the requests that it was processing.
     pub failed_posts: usize,
-    /// The longest time that a client waited for an answer, or for a failure.
+    /// The longest time that a client waited for a response, or for a failure.
     pub slowest: Duration,
     /// Reasons of the first failures: time since the start, address, and error.
     pub reasons: Vec<String>,
 }
 
-/// Running clients, which end when this value is dropped.
+/// Running clients, which stop when this value is dropped.
 #[derive(Debug)]
 pub struct Traffic {
     stop: CancellationToken,
@@ -84,7 +84,7 @@ impl Traffic {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Ends the clients after each has received its last answer.
+    /// Stops the clients after each has received its last response.
     pub async fn stop(mut self) -> Counts {
         self.stop.cancel();
         while self.clients.join_next().await.is_some() {}
@@ -132,7 +132,7 @@ impl Asker {
         let _ = self.note(kind, ask(&self.address, kind, None)).await;
     }
 
-    /// Waits for the answer and counts it.
+    /// Waits for the response and counts it.
     async fn note<T>(&self, kind: Kind, asked: impl Future<Output = Result<T>>) -> Option<T> {
         let asked_at = Instant::now();
         let answer = time::timeout(LIMIT, asked).await.context("no whole answer").flatten();

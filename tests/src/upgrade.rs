@@ -1,10 +1,9 @@
 //! Upgrades a cluster from an earlier version to this build, back, and up again. Clients send requests to a published port
 //! and write to the masters all the time.
 //!
-//! Invariant: the report has every container that was touched, every write that was lost, and every request that failed
-//! although the manual does not say so. It says that the published ports of a node refuse connections while its agent
-//! is stopped.
-//! Deliberately not here: building the earlier version (`tests/upgrade.sh`).
+//! Invariant: the report lists every container that was touched, every lost write, and every failed request except
+//! those that the manual allows: a node's published ports refuse connections while its agent is stopped.
+//! `tests/upgrade.sh` builds the earlier version.
 
 use std::{
     fmt,
@@ -33,9 +32,9 @@ const REPLICAS: usize = 4;
 const SAMPLE_PORT: u32 = 8080;
 const PORT: u16 = 8091;
 const SHAPE: Shape = Shape { kept: 4, per_second: 100, fresh_per_second: 20 };
-/// So many answers without a failure show that a node serves again.
+/// Number of responses without a failure after which a node counts as serving again.
 const STEADY: usize = 60;
-/// For how long the masters must run this build at the end before the cluster uses its new functions.
+/// How long the masters must run this build at the end before the cluster enables its new features.
 const UPGRADE_DELAY: &str = "2s";
 
 /// The result of the whole test.
@@ -46,7 +45,7 @@ pub struct Report {
     breaches: Vec<String>,
 }
 
-/// The restart of one program with another version.
+/// The restart of one master or agent with another version.
 #[derive(Debug)]
 struct Step {
     program: String,
@@ -88,7 +87,7 @@ struct Upgrade {
     report: Report,
 }
 
-/// Runs the test. `earlier` is the folder with the programs of the earlier version.
+/// Runs the test. `earlier` is the directory with the binaries of the earlier version.
 ///
 /// # Errors
 /// When a step does not complete. Violations are in the report.
@@ -107,7 +106,7 @@ pub async fn run(earlier: &Path) -> Result<Report> {
     for index in 0..agents {
         upgrade.agent("up", index, BINARIES).await?;
     }
-    // The level has not risen yet, so the way back is open.
+    // The level has not been raised yet, so a downgrade is still possible.
     for index in 0..agents {
         upgrade.agent("back", index, EARLIER_BINARIES).await?;
     }
@@ -158,7 +157,7 @@ impl Upgrade {
         Ok(Self { cluster, edges, containers, report: Report::default() })
     }
 
-    /// Restarts a master with the program in `directory`.
+    /// Restarts a master with the binary in `directory`.
     async fn master(&mut self, direction: &str, index: usize, directory: &str) -> Result<()> {
         let (began, before) = (Instant::now(), self.counts());
         let step = restart(&self.cluster.masters[index], direction, directory).await?;
@@ -175,7 +174,7 @@ impl Upgrade {
         self.record(step, began, &before, Some(index)).await
     }
 
-    /// Waits until the clients of a node get answers again, also on connections that had to be opened anew.
+    /// Waits until a node's clients get responses again, including on connections that had to be reopened.
     async fn is_steady(&self, node: usize) -> Result<()> {
         let traffic = &self.edges[node].1;
         let mut since = traffic.counts();
@@ -190,7 +189,7 @@ impl Upgrade {
         .await
     }
 
-    /// Waits until a master has applied what the others had applied when it was asked.
+    /// Waits until a master has applied what the others had applied at the time of the call.
     async fn has_caught_up(&self, index: usize) -> Result<()> {
         let client = &self.cluster.client;
         let mut applied = 0;
@@ -206,7 +205,7 @@ impl Upgrade {
         .await
     }
 
-    /// Checks that a new master refuses a new function, and says what the upgrade waits for.
+    /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.
     async fn refuses(&self, index: usize) -> Result<()> {
         let request = v1::ApplyServiceRequest { spec: Some(new_function()), ..Default::default() };
         let expected = match self.cluster.masters.get(index + 1) {

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a wait ends at its deadline even if the check hangs, and the error says what was expected and what was
 //! seen last.
-//! Deliberately not here: the conditions. A caller passes a closure that returns `Ok(value)` if the condition holds,
-//! and otherwise `Err(text)` with the current state.
+//! A caller passes a closure that returns `Ok(value)` if the condition holds, and otherwise `Err(text)` with the
+//! current state.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ pub async fn until<T>(
         if start.elapsed() >= limit {
             return Err(anyhow!("{what}: not within {limit:?}; last seen: {last}"));
         }
-        tokio::time::sleep(pause.min(limit)).await; // polls: what the caller looks at
+        tokio::time::sleep(pause.min(limit)).await; // polls: the caller's condition
         pause = (pause * 2).min((start.elapsed() / 20).clamp(PAUSE, LONGEST_PAUSE));
     }
 }
@@ -58,7 +58,7 @@ pub async fn throughout(
         if let Err(seen) = look().await {
             return Err(anyhow!("{what}: no longer after {:?}: {seen}", start.elapsed()));
         }
-        tokio::time::sleep(PAUSE).await; // polls: what the caller looks at
+        tokio::time::sleep(PAUSE).await; // polls: the caller's condition
     }
     Ok(())
 }

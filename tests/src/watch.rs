@@ -1,8 +1,7 @@
-//! Watches instances, resumes on another master after every break, and keeps the whole history.
+//! Watches instances, resumes on another master after every disconnect, and keeps the whole history.
 //!
 //! Invariant: the history contains exactly the received messages. [`Watcher::check_order`] checks the protocol of
-//! `api.proto`: revisions grow across breaks, and nothing is sent twice.
-//! Deliberately not here: what a test concludes from the history.
+//! `api.proto`: revisions increase across reconnects, and nothing is sent twice.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +34,7 @@ pub enum HistoryEntry {
     },
 }
 
-/// A running watch, which ends when this value is dropped.
+/// A running watch, which is canceled when this value is dropped.
 #[derive(Debug)]
 pub struct Watcher {
     history: Arc<Mutex<Vec<HistoryEntry>>>,
@@ -146,7 +145,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns the minimum number of wanted and Ready instances at any moment, counted from the first moment with
+    /// Returns the minimum number of desired and Ready instances at any moment, counted from the first moment with
     /// `from` of them.
     #[must_use]
     pub fn fewest_ready(&self, from: usize) -> usize {
@@ -171,7 +170,7 @@ impl Drop for Watcher {
     }
 }
 
-/// Returns whether the instance is wanted and Ready.
+/// Returns whether the instance is desired and Ready.
 #[must_use]
 pub fn is_ready(instance: &Instance) -> bool {
     instance.desired() == Desired::Run

@@ -1,7 +1,6 @@
-//! A user who creates one service after the other, and reads each of them, while the cluster changes.
+//! A user who creates services one at a time, and reads each of them, while the cluster changes.
 //!
-//! Invariant: a write that was acknowledged must be there at the end, as it was created.
-//! Deliberately not here: what happens to the cluster meanwhile.
+//! Invariant: a write that was acknowledged must still exist unchanged at the end.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +13,7 @@ use crate::{client::Client, spec::service, wait};
 
 /// Time between two writes.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Writes after the last change of the cluster, which show that it did no harm.
+/// Number of writes after the last cluster change, which show that the cluster still works.
 pub const LAST_WRITES: usize = 10;
 
 /// A service without instances.
@@ -25,7 +24,7 @@ struct Write {
     outcome: Result<u64, Status>,
 }
 
-/// The user at work.
+/// The running write loop.
 #[derive(Debug)]
 pub struct Writer {
     client: Arc<Client>,
@@ -54,7 +53,7 @@ impl Writer {
         Self { client, stop, task }
     }
 
-    /// Ends the work after [`LAST_WRITES`] more writes. Returns the number of acknowledged writes, and what went wrong.
+    /// Stops after [`LAST_WRITES`] more writes. Returns the number of acknowledged writes, and the failures.
     ///
     /// # Errors
     /// When the task has panicked.
@@ -75,7 +74,7 @@ async fn create(client: &Client, name: &str) -> Result<u64, Status> {
     Ok(created.created_revision)
 }
 
-/// Says what is wrong with a write; `None` if it is still there.
+/// Describes the problem with a write, or returns `None` if it is intact.
 async fn check(client: &Client, Write { name, outcome }: &Write) -> Option<String> {
     match (outcome, client.service(name).await) {
         (Ok(revision), Ok(found)) if found.created_revision == *revision => None,

@@ -60,7 +60,7 @@ fn constant(source: &str, name: &str) -> Option<Value> {
     evaluate(declaration.split_once('=')?.1)
 }
 
-/// Parses `100,000`, `256 KiB` or `30 s`. Further words only say what is counted.
+/// Parses `100,000`, `256 KiB` or `30 s`. Further words only describe what is counted.
 fn told(cell: &str) -> Option<Value> {
     let mut words = cell.split_whitespace();
     let count: u64 = words.next()?.replace(',', "").parse().ok()?;
@@ -102,7 +102,7 @@ fn literals(source: &str) -> Vec<String> {
     found
 }
 
-/// Returns the constant parts of a text between its placeholders.
+/// Returns the constant parts of a string between its placeholders.
 fn fixed(text: &str, opens: char, closes: char) -> Vec<String> {
     let mut pieces = vec![String::new()];
     let mut is_filled = false;

@@ -47,7 +47,7 @@ fn row(Metric { name, kind, labels, help, .. }: &Metric) -> String {
     format!("| `{name}` | {} | {labels} | {} |\n", kind.name(), help.replace('|', "\\|"))
 }
 
-/// Collects every text with this key, at any depth.
+/// Collects every string with this key, at any depth.
 fn texts<'a>(value: &'a Value, key: &str, found: &mut Vec<&'a str>) {
     match value {
         Value::Object(fields) => {

@@ -175,7 +175,7 @@ fn a_run_repeats_exactly() {
 }
 
 /// A session reads a state that may be newer than the change that woke it, so one revision can lead to two messages.
-/// They once had the same generation, and the agent dropped the second as a repetition.
+/// They once had the same generation, and the agent dropped the second as a duplicate.
 #[test]
 fn what_follows_from_one_revision_reaches_the_agent() {
     for seed in 0..20 {

@@ -1,8 +1,8 @@
 //! Checks the house rules that a compiler does not check: file headers and names, dependencies of the pure cores,
 //! crates that only certain paths may use, no sleeping in tests, and no private paths in texts. Each rule collects all
-//! violations, so that one run shows them all. `tidy/documents.rs` has the rules for Markdown, `tidy/modules.rs`
-//! the rule against import cycles, and `tidy/vocabulary.rs` the words that users should not read.
-//! Deliberately absent: formatting and lints (rustfmt, clippy) and licences (cargo-deny).
+//! violations, so that one run shows them all. `tidy/documents.rs` has the rules for Markdown, `tidy/modules.rs` the
+//! rule against import cycles, and `tidy/vocabulary.rs` the words that users should not read.
+//! Formatting and lints are left to rustfmt and clippy, and licences to cargo-deny.
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
 
@@ -23,7 +23,7 @@ use skein_sources::{SourceFile, sources, workspace};
 const LONG_FILE_LINES: usize = 400;
 const LONGEST_FILE_LINES: usize = 700;
 
-/// Fails with all violations at once.
+/// Fails with a list of all violations.
 fn check(rule: &str, breaches: impl IntoIterator<Item = String>) {
     let breaches: Vec<_> = breaches.into_iter().collect();
     assert!(breaches.is_empty(), "{rule}:\n  {}", breaches.join("\n  "));
@@ -81,8 +81,8 @@ fn files_are_of_a_readable_length() {
 #[test]
 fn the_cores_depend_on_nothing_that_acts() {
     for (manifest, allowed) in [
-        // These crates are pure: pattern matching, cron lines, compiled-in time zones and MessagePack depend only on
-        // their arguments.
+        // These crates are pure: pattern matching, cron expressions, compiled-in time zones and MessagePack depend only
+        // on their arguments.
         ("common/Cargo.toml", &["croner", "jiff", "regex-lite", "serde", "thiserror"][..]),
         ("master/state/Cargo.toml", &["skein-common", "serde", "imbl", "rmp-serde", "thiserror"]),
         ("master/planner/Cargo.toml", &["skein-common", "skein-master-state"]),
@@ -197,7 +197,7 @@ fn the_warnings_that_tests_expect_exist() {
 
 #[test]
 fn nothing_of_a_private_machine_is_in_the_text() {
-    // Concatenated, so that this file does not contain the texts itself.
+    // Concatenated, so that this file does not contain the strings itself.
     let private = [concat!("/wor", "k/"), concat!("/ro", "ot/"), concat!("/ho", "me/")];
     check(
         "paths of a machine do not belong in the project",

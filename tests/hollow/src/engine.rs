@@ -1,4 +1,4 @@
-//! A container engine that completes every request at once.
+//! A container engine that completes every request immediately.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Hollow agents: the real session protocol over real streams and the real core of the agent, with an engine that
-//! completes everything at once and runs no containers.
+//! completes everything immediately and runs no containers.
 //!
-//! Invariant: a master cannot distinguish a hollow agent from a real one, and each has its own connection. Deliberately
-//! not here: disks, usage samples, time limits.
+//! Invariant: a master cannot distinguish a hollow agent from a real one, and each has its own connection.
+//! Disks, usage samples and timeouts are not simulated.
 
 mod engine;
 mod session;
@@ -23,8 +23,7 @@ use tokio::{
 pub use self::session::AppliedEndpoints;
 use self::session::HollowAgent;
 
-/// Maximum number of connections that are opened at the same time. Real agents never connect by the thousand in one
-/// moment.
+/// Maximum number of concurrent connection attempts. Real agents never connect by the thousand simultaneously.
 const DIALS: usize = 64;
 /// Derives ids from numbers. Any odd constant works.
 const ID_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -64,7 +63,7 @@ async fn live(flock: Arc<Flock>, number: usize, dials: Arc<Semaphore>) {
             Err(error) => tracing::debug!(%error, number, "a session ended"),
         }
         let pause = rand::rng().random_range(100..1_000);
-        time::sleep(Duration::from_millis(pause)).await; // polls: the masters, until one leads
+        time::sleep(Duration::from_millis(pause)).await; // polls: the masters, until one is the leader
     }
 }
 

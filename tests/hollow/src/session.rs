@@ -209,7 +209,7 @@ impl HollowAgent {
         }
     }
 
-    /// Applies the endpoints at once, with no requests in flight.
+    /// Applies the endpoints immediately, with no requests in flight.
     async fn balance(&mut self, stream: &Stream, update: EndpointsUpdate) -> Result<()> {
         if self.endpoints.apply(update) != UpdateOutcome::Accepted {
             bail!("endpoints that do not follow on those before");

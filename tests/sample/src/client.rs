@@ -1,6 +1,6 @@
 //! Lets the sample act as a client of other services by name: `get URL`, `resolve NAME [a|srv]`, `ask HOST:PORT TEXT`.
 //!
-//! Invariant: every wait has a time limit, and standard output contains only the answer.
+//! Invariant: every wait has a timeout, and standard output contains only the response.
 
 use std::{
     io::{self, Read, Write},
@@ -59,7 +59,7 @@ pub fn resolve(name: &str, kind: &str) -> io::Result<ExitCode> {
     Ok(if matches!(answer, Answer::Records(_)) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Sends one datagram, and prints the answer.
+/// Sends one datagram, and prints the reply.
 pub fn ask(target: &str, text: &str) -> io::Result<()> {
     let target = target.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = target.ok_or_else(|| io::Error::other("use HOST:PORT"))?;
@@ -73,7 +73,7 @@ pub fn ask(target: &str, text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends every datagram back with `who` in front, until the socket fails.
+/// Echoes every datagram, prefixed with `who`, until the socket fails.
 pub fn echo(socket: &UdpSocket, who: &str) {
     let mut datagram = vec![0; LARGEST_DATAGRAM];
     loop {
@@ -82,7 +82,7 @@ pub fn echo(socket: &UdpSocket, who: &str) {
                 let text = String::from_utf8_lossy(datagram.get(..length).unwrap_or_default());
                 let _ = socket.send_to(format!("{who}: {text}").as_bytes(), peer);
             }
-            // The system reports here that an earlier answer could not be delivered.
+            // The kernel reports here that an earlier reply could not be delivered.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             Err(error) => return eprintln!("udp: {error}"),
         }

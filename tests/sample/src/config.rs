@@ -1,6 +1,6 @@
 //! Reads the settings of the sample from its flags and its environment. Flags take precedence.
 //!
-//! Invariant: an unknown flag or an invalid value is an error that names it and says what is allowed.
+//! Invariant: an unknown flag or an invalid value is an error that names it and lists what is allowed.
 
 use std::error::Error;
 use std::fmt;

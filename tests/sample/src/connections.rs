@@ -1,8 +1,8 @@
 //! Tracks open connections, so that no request is lost when the server stops.
 //!
 //! Invariant: after [`Connections::stop`], every request whose bytes have arrived is still answered, and
-//! [`Connections::wait_until_closed`] returns after the last answer. An idle connection is shut down only for reading,
-//! so bytes that have arrived are still read before the end of the stream.
+//! [`Connections::wait_until_closed`] returns after the last response. An idle connection is shut down only for
+//! reading, so bytes that have arrived are still read before the end of the stream.
 
 use std::collections::HashMap;
 use std::io;
@@ -45,7 +45,7 @@ impl Connections {
         self.closed.notify_all();
     }
 
-    /// Makes every connection end after its current request.
+    /// Makes every connection close after its current request.
     pub fn stop(&self) {
         let mut state = self.lock();
         state.stopping = true;

@@ -8,7 +8,7 @@ use std::time::Duration;
 const TIME_LIMIT: Duration = Duration::from_secs(2);
 const ANSWER_LIMIT_BYTES: u64 = 4096;
 
-/// Returns `Ok` if the server on `port` answers with status 200 within [`TIME_LIMIT`].
+/// Returns `Ok` if the server on `port` responds with status 200 within [`TIME_LIMIT`].
 pub fn check(port: u16) -> io::Result<()> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), TIME_LIMIT)?;
     stream.set_read_timeout(Some(TIME_LIMIT))?;

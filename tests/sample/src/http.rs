@@ -2,7 +2,7 @@
 //!
 //! Invariant: at most [`HEAD_LIMIT_BYTES`] of head and [`BODY_LIMIT_BYTES`] of body are read for one request. Any input
 //! leads to a request or an error, never to a panic.
-//! Deliberately absent: chunked bodies (refused), trailers, TLS, and pipelining beyond what a buffered reader provides.
+//! Chunked bodies are rejected. Trailers, TLS, and pipelining beyond what a buffered reader provides are not supported.
 
 use std::io::{self, BufRead, Read, Write};
 

@@ -2,7 +2,8 @@
 //! slow, to fail, to use CPU, or to exit.
 //!
 //! It runs as PID 1 of an image built from scratch. It is therefore linked statically, needs no files and no shell, and
-//! queries name servers itself. Deliberately absent: TLS, request bodies, configuration files.
+//! queries name servers itself.
+//! It does not support TLS, request bodies or configuration files.
 
 mod client;
 mod config;

@@ -3,7 +3,7 @@
 //!
 //! Invariant: any reply of a name server leads to an answer or an error, never to a panic or an endless loop. The DNS
 //! packets are encoded here by hand, so that tests check the server with an independent implementation.
-//! Deliberately absent: TCP, EDNS, caching, IPv6.
+//! TCP, EDNS, caching and IPv6 are not supported.
 
 use std::{
     io,
@@ -31,7 +31,7 @@ pub enum Kind {
 /// The answer of a name server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Sorted addresses, or sorted texts in the form `priority weight port target`.
+    /// Sorted addresses, or sorted strings in the form `priority weight port target`.
     Records(Vec<String>),
     NoSuchName,
     /// The name exists, but has no records of this type.

@@ -1,7 +1,7 @@
 //! Handles the paths of the sample: its identity, and faults on request.
 //!
-//! Invariant: every answer is counted once in `requests`. An invalid parameter is answered with status 400 and the
-//! reason. Waiting and CPU use are limited by [`LONGEST_MS`].
+//! Invariant: every response is counted once in `requests`. An invalid parameter gets status 400 and the reason.
+//! Waiting and CPU use are limited by [`LONGEST_MS`].
 
 use std::fmt::Write as _;
 use std::hint::black_box;
@@ -17,7 +17,7 @@ const MOST_MIB: u64 = 16 * 1024;
 const BYTES_PER_MIB: usize = 1024 * 1024;
 const PAGE_BYTES: usize = 4096;
 
-/// The action of the server after it has sent the answer.
+/// The action of the server after it has sent the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum After {
     Go,

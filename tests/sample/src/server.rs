@@ -92,7 +92,7 @@ impl Server {
             }
             if self.connections.is_stopping() {
                 // Clients in the listen queue already see an open connection, so they are accepted before the server
-                // ends.
+                // exits.
                 listener.set_nonblocking(true)?;
             }
         }
@@ -106,7 +106,7 @@ impl Server {
         };
         let server = self.clone();
         let spawned = thread::Builder::new().stack_size(CONNECTION_STACK_BYTES).spawn(move || {
-            // An error of a client ends only its own connection.
+            // A client error closes only that client's connection.
             let _ = server.serve(&stream);
             server.connections.close(id);
         });

@@ -13,7 +13,7 @@ use std::{
 use crate::client;
 use signal_hook::{consts::SIGWINCH, iterator::Signals};
 
-/// Returns `None` if the arguments name no tool.
+/// Returns `None` if the arguments do not specify a tool.
 pub fn run(arguments: &[String]) -> Option<ExitCode> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let done = match words.as_slice() {

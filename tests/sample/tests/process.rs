@@ -1,5 +1,5 @@
 //! Tests the sample as a process: SIGTERM loses no request, and the flags that cause faults work.
-//! Deliberately absent: containers, because the end-to-end tests run the image.
+//! The end-to-end tests cover running it in a container.
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
 
@@ -28,7 +28,7 @@ impl Sample {
         Self { process, output, port }
     }
 
-    /// Sends a request, and returns the connection without reading the answer.
+    /// Sends a request, and returns the connection without reading the response.
     fn send(&self, target: &str) -> TcpStream {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("a connection");
         stream.write_all(format!("GET {target} HTTP/1.1\r\n\r\n").as_bytes()).expect("sent");
@@ -99,7 +99,7 @@ fn healthcheck_follows_the_switch() {
         status.expect("the check runs").success()
     };
     assert!(healthy());
-    // Once the head of the answer has arrived, the switch is set.
+    // Once the head of the response has arrived, the switch is set.
     let mut switched = BufReader::new(sample.send("/health?set=fail"));
     switched.read_line(&mut String::new()).expect("an answer");
     assert!(!healthy());

@@ -11,7 +11,7 @@ pub struct ShownCommand {
     /// The path of the file, and the line if it is known.
     pub place: String,
     pub words: Vec<String>,
-    /// Whether it is there to be typed, with all required arguments. Otherwise a sentence only mentions it.
+    /// Whether it is a complete command with all required arguments, rather than a mention in a sentence.
     pub is_complete: bool,
 }
 
@@ -22,7 +22,7 @@ impl ShownCommand {
         self.words.iter().filter(|word| *word != "...").cloned().chain(["--help".to_owned()])
     }
 
-    /// Describes the command and the first line of the error with which its program refuses it.
+    /// Describes the command and the first line of the error with which its program rejects it.
     #[must_use]
     pub fn refused_with(&self, error: &str) -> String {
         format!("{}: {}: {}", self.place, self.words.join(" "), error.lines().next().unwrap_or_default())

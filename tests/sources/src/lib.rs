@@ -1,6 +1,6 @@
 //! Reads the files of this project, for the tests that check them.
 //!
-//! Deliberately not here: the rules (`tests/tests/tidy.rs`).
+//! See `tests/tests/tidy.rs` for the rules.
 
 #![allow(clippy::expect_used)] // only tests use this crate
 
@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Folders and files that are not written by hand. In a worktree, `.git` is a file.
+/// Directories and files that are not written by hand. In a worktree, `.git` is a file.
 const SKIPPED: &[&str] = &["target", ".git", ".demo", "vendor", "generated"];
 
 /// A text file of the project.
@@ -49,7 +49,7 @@ impl SourceFile {
     }
 }
 
-/// Returns the folder of the workspace.
+/// Returns the directory of the workspace.
 ///
 /// # Panics
 /// When it no longer exists.
@@ -61,7 +61,7 @@ pub fn workspace() -> PathBuf {
 /// Returns the text files that are written by hand, in the order of their paths.
 ///
 /// # Panics
-/// When a folder cannot be read, or no code is found.
+/// When a directory cannot be read, or no code is found.
 #[must_use]
 pub fn sources() -> Vec<SourceFile> {
     let root = workspace();

@@ -2,7 +2,7 @@
 //! change.
 //!
 //! Invariant: every balancer gets one thread, the same backends and the same clients. A program that is not installed
-//! is left out.
+//! is skipped.
 
 mod load;
 mod rivals;
@@ -47,7 +47,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Table>> {
     Ok(tables)
 }
 
-/// The backends and the balancer that are measured. They end when this value is dropped.
+/// The backends and the balancer that are measured. They are stopped when this value is dropped.
 struct Setting {
     _backends: Vec<Process>,
     carrier: Process,
@@ -148,7 +148,7 @@ impl Carried {
     }
 }
 
-/// Measures both in turn, so that other load on the machine affects both.
+/// Measures both alternately, so that other load on the machine affects both.
 async fn beside(plan: &Plan, rival: Carrier, folder: &Path) -> Result<Table> {
     let idle = idle_connections()?;
     let title = format!("Balancer, one thread, {CLIENTS} connections, {BACKENDS} backends");

@@ -1,6 +1,6 @@
 //! Runs three etcd members for comparison. Only `Put` and `Status` of the API are used.
 //!
-//! Invariant: unused fields of a message are skipped when it is decoded. The field numbers are those of etcd.
+//! Invariant: unused fields of a message are skipped when it is decoded. The field numbers match etcd's.
 
 use std::{fs, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Simulates the loss of the leader's machine: `kill -9` of the leading master, of the agent on the same machine, and
-//! of that agent's containers.
+//! Simulates the loss of the leader's machine: `kill -9` of the leader, of the agent on the same machine, and of that
+//! agent's containers.
 //!
 //! Invariant: there is one kill at a time, and the cluster has recovered before the next one.
 
@@ -78,8 +78,8 @@ async fn kill_leader(skein: &Deployment) -> Result<(Duration, Duration)> {
     Ok((write, elsewhere))
 }
 
-/// Writes through both masters at once, and retries each as soon as it answers. A follower may hold a write until there
-/// is a leader, or report at once that there is none.
+/// Writes through both masters concurrently, and retries each as soon as it responds. A follower may hold a write until
+/// there is a leader, or report immediately that there is none.
 async fn first_write(survivors: [&Client; 2], begin: Instant) -> Result<Duration> {
     let [one, other] = survivors.map(|survivor| Box::pin(write_until_accepted(survivor)));
     future::select_ok([one, other]).await?;
@@ -90,7 +90,7 @@ async fn write_until_accepted(master: &Client) -> Result<()> {
     let mut tries = 0;
     wait::until("a write is accepted", LIMIT, async || {
         tries += 1;
-        // Each attempt has another value, because an unchanged spec would not be written.
+        // Each attempt has a different value, because an unchanged spec would not be written.
         let probe = spec::service(PROBE).replicas(0).variable("TRY", &tries.to_string());
         master.apply(probe).await.map(drop).map_err(|status| status.to_string())
     })

@@ -1,11 +1,11 @@
 //! Stores measured numbers, and prints them in tables.
 //!
-//! Invariant: a figure shows the median, minimum and maximum of its rounds. Whether it meets its target is printed,
-//! never asserted.
+//! Invariant: a measurement shows the median, minimum and maximum of its rounds. Whether it meets its target is
+//! printed, never asserted.
 
 use std::{fmt, time::Duration};
 
-/// The unit of a figure.
+/// The unit of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     PerSecond,
@@ -36,7 +36,7 @@ impl Figure {
         self.samples.sort_by(f64::total_cmp);
     }
 
-    /// Adds a duration in the unit of this figure.
+    /// Adds a duration in the unit of this measurement.
     pub fn add_time(&mut self, time: Duration) {
         let seconds = time.as_secs_f64();
         self.add(match self.unit {
@@ -99,13 +99,13 @@ impl fmt::Display for Figure {
     }
 }
 
-/// The target of a figure.
+/// The target of a measurement.
 #[derive(Debug, Clone, Copy)]
 pub enum Target {
-    /// Relative to the compared figure.
+    /// Relative to the baseline.
     TimesBeside(f64),
     AtMostTimesBeside(f64),
-    /// At most this much above the compared figure.
+    /// At most this much above the baseline.
     AtMostBesidePlus(f64),
     AtMost(f64),
     /// Limits for the median and for the worst value.

@@ -1,6 +1,6 @@
 //! Measures the memory and CPU of idle masters and agents, and the cost of monitoring fifty containers.
 //!
-//! Invariant: the measured binaries are in the same folder as this one. The build must have stripped and optimised
+//! Invariant: the measured binaries are in the same directory as this one. The build must have stripped and optimised
 //! them.
 
 use std::{fs::File, time::Duration};
@@ -56,8 +56,8 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     Ok(table)
 }
 
-/// Removes a program from the page cache. With each page that a process uses, the kernel maps the cached pages around
-/// it. A program that was just built is cached completely, and would seem up to a third larger than after a reboot.
+/// Evicts a binary from the page cache. With each page that a process uses, the kernel maps the cached pages around it.
+/// A binary that was just built is cached completely, and would seem up to a third larger than after a reboot.
 fn evict(program: &str) -> Result<()> {
     let file = File::open(process::binary(program)?)?;
     // Only pages that are on the disk can be removed.

@@ -50,7 +50,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     Ok(table)
 }
 
-/// Fills a large cluster at once, and measures the time from the first apply until everything runs.
+/// Fills a large cluster in one burst, and measures the time from the first apply until everything runs.
 ///
 /// # Errors
 /// When the cluster does not reach the desired state.

@@ -1,7 +1,7 @@
 //! Watches the instances, and keeps little more than their numbers.
 //!
 //! Invariant: the cost per change does not depend on the number of instances. The watch ends with its stream.
-//! Deliberately not here: resuming (`watch`), because a benchmark whose stream breaks has failed.
+//! It does not resume (see `watch`), because a broken stream fails the benchmark.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,8 +1,8 @@
 //! Measures the time from apply to running, compared with the bare container engine, and from a killed container to its
 //! replacement.
 //!
-//! Invariant: both sides start the same image in the same engine, eight at a time, and are measured in turn. The time
-//! ends when a user can see the result, which is when a watch reports Ready.
+//! Invariant: both sides start the same image in the same engine, eight at a time, and are measured alternately. The
+//! time ends when a user can see the result, which is when a watch reports Ready.
 
 use std::time::Duration;
 

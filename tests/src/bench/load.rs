@@ -1,10 +1,10 @@
-//! Clients that send one write after another, as fast as they are answered.
+//! Closed-loop clients: each sends its next write as soon as the previous one completes.
 //!
 //! Invariant: each client has one write in flight, and no two writes have the same value. Only writes with status 0
 //! count. All compared systems are measured with this code and the same number of connections, so that the clients cost
-//! the same for each of them. They also cost little: requests are encoded once, answers are not decoded, and all
+//! the same for each of them. They also cost little: requests are encoded once, responses are not decoded, and all
 //! clients share one thread.
-//! Deliberately not here: the content of the writes (`writes.rs`, `etcd.rs`).
+//! See `writes.rs` and `etcd.rs` for the content of the writes.
 
 use std::{future::poll_fn, ops::Range, sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ const LONGEST_MICROS: u64 = 60_000_000;
 const CONNECTIONS: usize = 16;
 /// The compression flag and the length.
 const GRPC_HEADER: usize = 5;
-/// Large enough that flow control never delays answers.
+/// Large enough that flow control never delays responses.
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// A server, and how the clients reach it.
@@ -201,7 +201,7 @@ impl Client {
         while let Some(chunk) = body.data().await {
             body.flow_control().release_capacity(chunk?.len())?;
         }
-        // An answer without a body has its status in the headers.
+        // A response without a body has its status in the headers.
         check(&body.trailers().await?.unwrap_or(head.headers))
     }
 }

@@ -1,6 +1,4 @@
 //! Reads the memory and CPU usage of a process from the kernel.
-//!
-//! Deliberately not here: starting processes (`process`).
 
 use std::{fs, time::Duration};
 
@@ -19,7 +17,7 @@ pub fn memory(pid: u32) -> Result<f64> {
 }
 
 /// Returns the private memory of a process in megabytes. The pages of the program and its libraries do not count,
-/// because the kernel keeps them cached as long as there is room.
+/// because the kernel keeps them cached as long as memory is available.
 ///
 /// # Errors
 /// As [`memory`].
@@ -40,7 +38,7 @@ fn part(pid: u32, key: &'static str) -> Result<f64> {
 /// When there is no such process.
 pub async fn cpu(pid: u32, over: Duration) -> Result<f64> {
     let (begin, before) = (Instant::now(), spent(pid)?);
-    time::sleep(over).await; // polls: nothing, measures what is used meanwhile
+    time::sleep(over).await; // polls: nothing, this is the measurement interval
     Ok((spent(pid)? - before) / begin.elapsed().as_secs_f64() * 100.0)
 }
 

@@ -1,10 +1,10 @@
-//! Compares committed writes of three masters with those of three etcd members, and with those of three masters in a
-//! cluster that is not secured, with the same clients and values.
+//! Compares the committed writes of three masters with three etcd members, and a secured cluster with an unsecured one,
+//! using the same clients and values.
 //!
 //! A write to Skein goes through the whole API: it is decoded, validated, proposed, flushed on two of three disks,
-//! applied, and answered with the object. It changes a label of a service without instances.
+//! applied, and the object is returned. It changes a label of a service without instances.
 //!
-//! Invariant: both systems run all the time and are measured in turn, so that other load affects both.
+//! Invariant: both systems run all the time and are measured alternately, so that other load affects both.
 
 use std::{sync::Arc, time::Duration};
 
@@ -89,7 +89,7 @@ async fn in_turn(ours: &Side, theirs: &Side, clients: usize, plan: &Plan) -> Res
     Ok(measured)
 }
 
-/// Measures Skein beside etcd.
+/// Measures Skein against etcd.
 ///
 /// # Errors
 /// When one of the clusters does not work.
@@ -123,7 +123,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     Ok(table)
 }
 
-/// Measures a secured cluster beside one in plain text.
+/// Measures a secured cluster against a plaintext one.
 ///
 /// # Errors
 /// When one of the clusters does not work.

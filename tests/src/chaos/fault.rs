@@ -14,10 +14,10 @@ use crate::{
 };
 
 pub const MASTERS: usize = 3;
-/// Faults last up to this long: several elections.
+/// Maximum duration of a fault, long enough for several elections.
 const LONGEST_MS: u64 = 5_000;
 const SHORTEST_MS: u64 = 1_000;
-/// Interruptions of an unstable link.
+/// Number of interruptions of a flapping link.
 const FLAPS: usize = 4;
 /// Share of packets that a bad network loses.
 const LOSS: f64 = 0.2;
@@ -64,7 +64,7 @@ impl fmt::Display for Case {
     }
 }
 
-/// Causes the fault, lets it last for a random time, and repairs it.
+/// Injects the fault, lets it last for a random time, and repairs it.
 pub async fn strike(case: Case, masters: &Deployment, random: &mut StdRng) -> Result<()> {
     let leader = masters.leader().await?;
     let follower = (leader + random.random_range(1..MASTERS)) % MASTERS;
@@ -101,7 +101,7 @@ pub async fn strike(case: Case, masters: &Deployment, random: &mut StdRng) -> Re
     }
 }
 
-/// Nothing new is accepted on a full disk, but something can be deleted. Then there is room again.
+/// A full disk rejects new objects but still allows deletion. Afterwards the space is freed.
 async fn fill_disk(masters: &Deployment, leader: usize) -> Result<()> {
     masters.client.apply(spec::service(SPARE).replicas(0)).await?;
     let machine = &masters.masters[leader].machine;
@@ -132,7 +132,7 @@ async fn lose_power(masters: &Deployment, chosen: &[usize], time: Duration) -> R
     try_join_all(chosen().map(Machine::boot)).await.map(drop)
 }
 
-/// Drops the packets of these senders for these receivers.
+/// Drops packets from each of these senders to its receiver.
 async fn cut(masters: &Deployment, ways: &[(usize, usize)], time: Duration) -> Result<()> {
     let rule =
         |(from, to): &(usize, usize)| (*to, format!("-s {}", masters.masters[*from].machine.address()));

@@ -1,10 +1,10 @@
-//! Clients that write, read and watch, and what they saw.
+//! Clients that write, read and watch, and the history that they observe.
 //!
-//! Each writer owns one service and writes growing numbers into a label, each only if nothing was written since its last
-//! look. A single machine would therefore answer every read with a number between the last one that was acknowledged
-//! before the read and the last one that was tried until its end.
+//! Each writer owns one service and writes increasing numbers into a label, each conditional on no write since its last
+//! read. In a linearizable system, every read therefore returns a number between the last one acknowledged before the
+//! read started and the last one attempted before it finished.
 //!
-//! Invariant: a write counts as acknowledged only after its answer, and as tried before it is sent.
+//! Invariant: a write counts as acknowledged only after its response, and as attempted before it is sent.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,7 @@ use crate::{client::Client, spec, wait};
 const WRITERS: usize = 8;
 const VALUE: &str = "value";
 const PROGRESS_LIMIT: Duration = Duration::from_secs(60);
-/// Between two attempts of a client that got an error.
+/// Delay before a client retries after an error.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The service of one writer.
@@ -41,7 +41,7 @@ struct Register {
     acknowledged: AtomicU64,
 }
 
-/// What all clients record.
+/// The history that all clients record.
 #[derive(Debug)]
 struct Log {
     registers: Vec<Register>,
@@ -59,7 +59,7 @@ pub struct History {
     clients: JoinSet<()>,
 }
 
-/// What the clients saw.
+/// A summary of what the clients observed.
 #[derive(Debug)]
 pub struct Summary {
     pub acknowledged: u64,
@@ -128,7 +128,7 @@ impl History {
     }
 }
 
-/// What the clients saw until their end.
+/// The complete history, after the clients have stopped.
 #[derive(Debug)]
 pub struct Record {
     log: Arc<Log>,
@@ -136,7 +136,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Compares it with the values that the masters store.
+    /// Compares the history with the values that the masters store.
     pub fn compare(self, stored: &BTreeMap<String, u64>) -> Summary {
         let log = self.log;
         for register in &log.registers {
@@ -186,7 +186,7 @@ async fn write(log: &Log, number: usize, client: &Client) {
     let mut etag = String::new();
     loop {
         if etag.is_empty() {
-            // Also after an error, because that write may have been made.
+            // Reads even after an error, because the failed write may have been applied.
             let Ok(found) = client.service(&register.name).await else { continue };
             etag = found.etag;
         }
@@ -212,14 +212,14 @@ async fn write(log: &Log, number: usize, client: &Client) {
                 etag = service.etag;
             }
             Ok(None) => log.violation(format!("{}: an answer without a service", register.name)),
-            // An earlier write whose outcome was unknown came first.
+            // An earlier write whose outcome was unknown was applied first.
             Err(status) if status.code() == Code::Aborted => {}
             Err(_) => wait::let_pass(PAUSE).await,
         }
     }
 }
 
-/// Reads through one master, which asks the leader.
+/// Reads through one master, which queries the leader.
 async fn read(log: &Log, master: usize, client: &Client) {
     loop {
         for register in &log.registers {
@@ -245,7 +245,7 @@ async fn read(log: &Log, master: usize, client: &Client) {
     }
 }
 
-/// Watches all services on one master. Revisions and values must grow, also across interruptions.
+/// Watches all services on one master. Revisions and values must increase, even across interruptions.
 async fn watch(log: &Log, master: usize, client: &Client) {
     let (mut after, mut values) = (0, BTreeMap::new());
     loop {
@@ -298,7 +298,7 @@ async fn follow(
     Ok(())
 }
 
-/// No two masters may lead in one term.
+/// Checks that there is at most one leader per term.
 async fn follow_terms(log: &Log, client: &Client) {
     let mut leaders = BTreeMap::<u64, String>::new();
     loop {

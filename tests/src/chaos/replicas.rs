@@ -23,7 +23,7 @@ pub async fn converged(cluster: &Deployment) -> Result<BTreeMap<String, u64>> {
     .await
 }
 
-/// Returns the revision of a master and the values that it stores, without asking the leader.
+/// Returns the revision of a master and the values that it stores, without querying the leader.
 async fn stored(cluster: &Deployment, index: usize) -> Result<(u64, BTreeMap<String, u64>)> {
     let request = ListServicesRequest {
         page_size: 1000,

@@ -1,7 +1,6 @@
-//! Keeps the address and folder of one master or agent, so that it can be stopped and started again.
+//! Keeps the address and directory of one master or agent, so that it can be stopped and started again.
 //!
 //! Invariant: a fatal error of a master that was not killed is kept.
-//! Deliberately not here: the decision when to kill which process.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +39,7 @@ pub struct MasterMachine {
     fatal: Arc<Fatal>,
 }
 
-/// The error that made a master's storage give up.
+/// The fatal error of a master's storage.
 #[derive(Default)]
 struct Fatal {
     killed: AtomicBool,
@@ -101,7 +100,7 @@ impl MasterMachine {
         Ok(config)
     }
 
-    /// Replaces the data of a stopped master by that of a backup.
+    /// Replaces the data of a stopped master with a backup.
     pub async fn restore(&self, backup: &Path) -> Result<()> {
         let options = RestoreOptions {
             file: backup.to_owned(),
@@ -123,7 +122,7 @@ impl MasterMachine {
         Ok(())
     }
 
-    /// Ends the master as SIGTERM does. Does nothing if it does not run.
+    /// Stops the master as SIGTERM does. Does nothing if it is not running.
     pub async fn end(&mut self) -> Result<()> {
         let Some((own, handle)) = self.running.take() else { return Ok(()) };
         self.check_alive()?;

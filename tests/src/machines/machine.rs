@@ -22,7 +22,7 @@ use crate::{docker::Docker, log, wait};
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Many commands wait until the cluster has reached the desired state.
 const RUN_TIMEOUT: Duration = Duration::from_mins(3);
-/// Where commands run.
+/// The working directory of commands.
 const HOME: &str = "/root";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const INSTALL: &str = include_str!("install.sh");
@@ -152,7 +152,7 @@ impl Machine {
         output.with_context(|| format!("on {}: {script}", self.name()))?.context("start nsenter")
     }
 
-    /// Returns where the test finds a file of the running machine. A relative path starts in root's home directory.
+    /// Returns the host path of a file on the running machine. A relative path starts in root's home directory.
     #[must_use]
     pub fn path(&self, path: &str) -> PathBuf {
         self.file("files").join(Path::new(HOME).join(path).components().skip(1).collect::<PathBuf>())

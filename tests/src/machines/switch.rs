@@ -19,13 +19,13 @@ use crate::{log, process, tools};
 
 pub const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machines/machine.sh");
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
-/// The last part of the switch's own address.
+/// The last octet of the switch's own address.
 const OWN_NUMBER: u8 = 254;
 
 #[derive(Debug)]
 pub struct Switch {
     pub directory: PathBuf,
-    /// The third part of all addresses.
+    /// The third octet of all addresses.
     network: u8,
     supervisor: Child,
     omits_logs: AtomicBool,
@@ -38,7 +38,7 @@ impl Switch {
         let network = (0..16).find(|network| ip(&format!("link add switch{network} up type bridge")).is_ok());
         let network = network.context("cannot create a bridge")?;
         let directory = tempfile::Builder::new().prefix("skein-test-").tempdir()?.keep();
-        // In its own process group, so that it survives the signals that end the test.
+        // In its own process group, so that it survives the signals that terminate the test.
         let mut supervisor = Command::new(SCRIPT);
         supervisor.arg("supervise").arg(&directory).process_group(0);
         let supervisor = supervisor.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context(SCRIPT)?;

@@ -45,7 +45,7 @@ impl Unit {
         Self { machine: machine.clone(), program, settings, name, was_killed: Arc::default() }
     }
 
-    /// Gives the master or node another name than that of its machine.
+    /// Gives the master or node a name other than its machine's.
     pub fn named(mut self, name: &str) -> Result<Self> {
         self.set("name", name)?;
         name.clone_into(&mut self.name);

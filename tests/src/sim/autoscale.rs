@@ -3,8 +3,7 @@
 //!
 //! Invariant: the real autoscaler (`skein_master_autoscaler`) makes the decisions. Its memory belongs to the leader and
 //! is lost with it.
-//! Deliberately not here: policies and forecasts (tested in `skein-master-autoscaler`), metric sources, and the load of
-//! balancers.
+//! Policies and forecasts are tested in `skein-master-autoscaler`. Metric sources and balancer load are not simulated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -109,8 +108,8 @@ impl World {
         }
     }
 
-    /// Checks that only the autoscaler and the user change the number, that each decision is applied once, and that it
-    /// respects the limits.
+    /// Checks that only the autoscaler and the user change the replica count, that each decision is applied once, and
+    /// that it respects the limits.
     pub(super) fn broken_scaling(
         &mut self,
         before: &ClusterState,
@@ -139,7 +138,7 @@ impl World {
         }
     }
 
-    /// Checks that the number matches the demand once the demand has been stable for a while.
+    /// Checks that the replica count matches the demand once the demand has been stable for a while.
     pub(super) fn unrest_of_scaling(&self, now: Timestamp) -> Option<String> {
         let service = self.raft.state.service_by_name(NAME).filter(|service| !service.deleting)?;
         if service.is_stopped_by_hand() {

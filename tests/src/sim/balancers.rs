@@ -1,9 +1,9 @@
 //! Simulates the balancer of every node: its endpoints, the requests in flight, and the rule that an instance stops
-//! only after balancers have let go of it.
+//! only after balancers have released it.
 //!
 //! Invariant: the endpoint book, the updates to sessions and the delay of stops are the real code
 //! (`skein_master_state::{endpoints, drain}`), and so is the endpoint table (`skein_agent_core`).
-//! Deliberately not here: the choice of an endpoint for a request (tested in `agent/core`, `balance`).
+//! Endpoint selection is tested in `agent/core` (`balance`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ const LONGEST_REQUEST: u64 = 8_000;
 #[derive(Debug, Default)]
 pub struct Balancer {
     table: EndpointTable,
-    /// Removed endpoints that still have requests in flight, and when these end.
+    /// Removed endpoints that still have requests in flight, and when those finish.
     busy: BTreeMap<InstanceId, u64>,
 }
 
@@ -190,8 +190,8 @@ impl World {
         }
     }
 
-    /// Checks that an agent is told to stop an instance only after every balancer has let go of it or the time limit
-    /// has passed.
+    /// Checks that an agent is told to stop an instance only after every balancer has released it or the timeout has
+    /// expired.
     pub(super) fn check_stops(&mut self, master: usize, update: &AssignmentUpdate) {
         let (AssignmentContent::Full(told) | AssignmentContent::Delta { upserts: told, .. }) =
             &update.content;

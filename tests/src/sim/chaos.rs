@@ -1,7 +1,6 @@
-//! Draws faults by weight, and ends each of them. At the end of a run it heals all faults.
+//! Draws faults by weight, and repairs each of them. At the end of a run it heals all faults.
 //!
 //! Invariant: after [`World::heal`] there are no more faults, so the cluster must converge.
-//! Deliberately not here: how each component reacts.
 
 use skein_agent_core::ContainerStatus;
 use skein_common::{node::Availability, rollout::RolloutPhase};
@@ -19,7 +18,7 @@ pub enum Fault {
     KillContainer,
     /// The agent crashes and is restarted slowly. The node may be declared down in the meantime.
     CrashAgent,
-    /// The agent restarts at once, as in an upgrade.
+    /// The agent restarts immediately, as in an upgrade.
     RestartAgent,
     Reboot,
     Cut,
@@ -198,7 +197,7 @@ impl World {
         }
     }
 
-    /// Ends all faults.
+    /// Heals all faults.
     pub(super) fn heal(&mut self) {
         self.note("HEAL".to_owned());
         self.calm = true;
@@ -217,7 +216,7 @@ impl World {
         self.after(1_000, 1_001, Event::Look4Peace);
     }
 
-    /// The user activates drained and paused nodes, one after the other.
+    /// The user activates drained and paused nodes, one at a time.
     pub(super) fn activate(&mut self) {
         let closed = (0..self.nodes.len()).find(|node| {
             self.user

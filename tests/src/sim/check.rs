@@ -22,11 +22,11 @@ use skein_master_state::{
 
 use super::{STAYS, World, autoscale::is_same, reload, rules, user::is_bad};
 
-/// Silence after which a master declares a node down (`LivenessConfig::default`).
+/// Time without heartbeats after which a master declares a node down (`LivenessConfig::default`).
 const DOWN_AFTER: u64 = 10_000;
-/// Silence after which a node counts as late. A new leader takes over this state.
+/// Time without heartbeats after which a node counts as late. A new leader takes over this state.
 const LATE_AFTER: u64 = 6_000;
-/// Phrases in explanations which mean that no node has room, however long the instance waits.
+/// Phrases in explanations which mean that no node has capacity, however long the instance waits.
 const NO_ROOM: [&str; 5] = ["insufficient", "port", "reserved for", "already", "local volumes"];
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
         }
         broken.extend(rules::broken(before, after));
         if applied.outcome.is_err() && *before != self.raft.state && applied.changes.is_empty() {
-            // A refused command may advance time and revision and record its request, but nothing else.
+            // A rejected command may advance time and revision and record its request, but nothing else.
             let objects =
                 |state: &ClusterState| (state.instance_count(), state.node_count(), state.services().count());
             if objects(before) != objects(&self.raft.state) {
@@ -88,9 +88,9 @@ impl World {
         extra.map(|service| format!("service {} was never asked for, or deleted", service.spec.name))
     }
 
-    /// Checks that a node is declared down only after its silence, or after the grace period of a new leader. What
-    /// counts is what the leader knew when it decided. A heartbeat that arrives during the commit affects only the next
-    /// verdict.
+    /// Checks that a node is declared down only after its heartbeat timeout, or after the grace period of a new leader.
+    /// What counts is what the leader knew when it decided. A heartbeat that arrives during the commit affects only the
+    /// next verdict.
     pub(super) fn rash_verdicts(&self, master: usize, verdicts: &[LivenessChange]) -> Option<String> {
         let leader = self.masters[master].leads.as_ref()?;
         let down = verdicts.iter().filter(|verdict| verdict.liveness == Liveness::Down);
@@ -106,7 +106,7 @@ impl World {
         None
     }
 
-    /// Checks that a running process is ended only because the committed state requires it, never because a master or
+    /// Checks that a running process is stopped only because the committed state requires it, never because a master or
     /// an agent died or a stream broke.
     pub(super) fn check_action(&mut self, node: usize, action: &Action) {
         let (Action::Stop { instance, container, .. } | Action::Remove { instance, container }) = action
@@ -153,7 +153,7 @@ impl World {
             |id: InstanceId| self.nodes.iter().any(|node| node.engine.running().any(|c| c.instance == id));
         let other = state
             .instances_in(starting.service, starting.slot)
-            // With start-first, the new instance is meant to run beside the old one.
+            // With start-first, the new instance is meant to run alongside the old one.
             .filter(|other| starting.beside != Some(other.id) && other.beside != Some(*instance))
             .find(|other| other.id != *instance && !other.lost && !starting.lost && runs(other.id));
         if let Some(other) = other {
@@ -238,7 +238,7 @@ impl World {
         None
     }
 
-    /// Returns whether the instance fails until it is replaced. The replacement may wait for room or for another
+    /// Returns whether the instance fails until it is replaced. The replacement may wait for capacity or for another
     /// service, so the instance never reaches a stable state.
     pub(super) fn goes_on_failing(&self, instance: &Instance) -> bool {
         let spec = self.raft.state.spec_of(instance);
@@ -266,7 +266,8 @@ impl World {
         for instance in state.instances_of(service.id).filter(|instance| instance.desired == Desired::Run) {
             held += 1;
             let phase = instance.observed.progress.phase;
-            // The replacement of an instance with a bad image may find no room, and then the instance keeps failing.
+            // The replacement of an instance with a bad image may not fit on any node, and then the instance keeps
+            // failing.
             let fails = state.spec_of(instance).is_some_and(|spec| is_bad(&spec.container.image));
             let fine = instance.is_ready()
                 || is_completed(instance, spec)
@@ -287,7 +288,7 @@ impl World {
             // Jobs do not get here.
             Mode::Global | Mode::Job { .. } | Mode::GlobalJob => self.nodes.len(),
         };
-        // With start-first, a new instance that finds no room waits beside the old one.
+        // With start-first, a new instance that does not fit stays pending while the old one runs.
         let beside = state.instances_of(service.id).filter(|i| {
             i.is_live() && i.beside.is_some_and(|b| state.instance(b).is_some_and(|b| b.is_live()))
         });
@@ -308,7 +309,7 @@ impl World {
         self.check_digest(&state);
     }
 
-    /// Checks that masters would find the other state equal to the present one.
+    /// Checks that masters would find the other state equal to the current one.
     pub(super) fn check_digest(&mut self, other: &ClusterState) {
         match (digest(other), digest(&self.raft.state)) {
             (Ok(other), Ok(own)) if other == own => {}
@@ -341,7 +342,7 @@ fn unrest_to_come(state: &ClusterState, now: Timestamp) -> Option<String> {
     }
 }
 
-/// Checks that a node is not declared down for a silence before its latest registration.
+/// Checks that a node is not declared down for heartbeats that it missed before its latest registration.
 fn stale_verdicts(
     before: &ClusterState,
     after: &ClusterState,
@@ -356,13 +357,13 @@ fn stale_verdicts(
     })
 }
 
-/// Checks that a job ends, successfully or not. Schedules have been suspended by then.
+/// Checks that a job finishes, successfully or not. Schedules have been suspended by then.
 fn unrest_of_job(state: &ClusterState, service: &Service) -> Option<String> {
     let name = &service.spec.name;
-    // An instance that waits for its backoff will run, but one that waits for room may wait forever.
+    // An instance that waits for its backoff will run, but one that waits for capacity may wait forever.
     let is_crowded_out = |i: &Instance| i.is_live() && i.node.is_none() && i.not_before <= state.time();
     let crowded = || state.instances_of(service.id).any(|i| is_crowded_out(i));
-    // Running instances of any job will end and free their room.
+    // Running instances of any job will finish and free their resources.
     let ends = |i: &Instance| {
         i.is_live() && i.node.is_some() && state.spec_of(i).is_some_and(|spec| spec.mode.is_job())
     };
@@ -407,7 +408,7 @@ fn went_back(state: &ClusterState, service: &Service, acknowledged: &ServiceSpec
     is_rollback && is_number && same.any(|kept| kept == *acknowledged)
 }
 
-/// Checks that a plan ends a live, placed instance only for a reason that is visible in the state.
+/// Checks that a plan stops a live, placed instance only for a reason that is visible in the state.
 #[must_use]
 pub fn baseless_ends(before: &ClusterState, plan: &Plan) -> Option<String> {
     plan.desire.iter().find_map(|change| {
@@ -433,12 +434,12 @@ fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange)
         Mode::Replicated { replicas } => held > usize::try_from(replicas).unwrap_or(usize::MAX),
         Mode::Global | Mode::Job { .. } | Mode::GlobalJob => false,
     };
-    // The instance was started beside another one, or its replacement beside it is Ready.
+    // The instance was started alongside another one, or the replacement that runs alongside it is Ready.
     let pair = state.instances_in(instance.service, instance.slot).any(|other| {
         let successor = other.beside == Some(instance.id) && other.is_ready();
         other.is_live() && (successor || instance.beside == Some(other.id))
     });
-    // The tests of the scheduler check which instance it gives way to.
+    // The scheduler's tests check which instance preempts it.
     let gives_way = change.reason.starts_with("gives way to ") && change.desired == Desired::Stop;
     let moves = state.settings().rebalance.is_some() && change.reason.starts_with("moves to node ");
     if gives_way || moves {
@@ -463,7 +464,7 @@ pub fn disruption(before: &ClusterState, plan: &Plan, now: Timestamp) -> Option<
     after.apply(Revision(before.revision().0 + 1), &command);
     before.services().find_map(|service| {
         let Mode::Replicated { replicas } = service.spec.mode else { return None };
-        // If instances may end by themselves, an empty slot is not a disruption.
+        // If instances may exit on their own, an empty slot is not a disruption.
         if service.spec.restart.condition != RestartCondition::Any {
             return None;
         }

@@ -1,8 +1,9 @@
-//! A model of a container engine. Its containers outlive the agent, and it can be slow, return errors, or not answer.
+//! A model of a container engine. Its containers outlive the agent, and it can be slow, return errors, or stop
+//! responding.
 //!
 //! Invariant: a container changes only through [`Engine::perform`], [`Engine::exit`] and [`Engine::power_cut`]. Names
 //! are unique, so a repeated `Create` finds the first container.
-//! Deliberately not here: the duration of each step (`node`).
+//! See `node` for the duration of each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -158,7 +159,7 @@ impl Engine {
         self.crashing.contains(id)
     }
 
-    /// Ends a running container.
+    /// Makes a running container exit.
     pub fn exit(&mut self, id: &str, exit_code: i64, now: Timestamp) {
         self.end(id, exit_code, None, now);
     }
@@ -176,7 +177,7 @@ impl Engine {
         }
     }
 
-    /// Ends every process of the machine.
+    /// Kills every process on the machine.
     pub fn power_cut(&mut self, now: Timestamp) {
         let all: Vec<String> = self.containers.keys().cloned().collect();
         all.iter().for_each(|id| self.end(id, 255, Some(Interruption::Shutdown), now));

@@ -1,8 +1,8 @@
-//! Simulates jobs: a user who creates them, containers that end by themselves, and the invariants of jobs.
+//! Simulates jobs: a user who creates them, containers that exit on their own, and the invariants of jobs.
 //!
 //! Invariant: each due time leads to at most one run, and a leader decides on it soon after its election. A completed
 //! slot is not started again in the same run.
-//! Deliberately not here: the check that jobs end after the faults are healed (`check`).
+//! `check` verifies that jobs finish after the faults are healed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -103,7 +103,7 @@ impl World {
         true
     }
 
-    /// Makes the container of a job end by itself after a while.
+    /// Makes the container of a job exit after a while.
     pub(super) fn begin_job(&mut self, node: usize, instance: InstanceId, container: String) {
         let known = self.jobs.as_ref().and_then(|_| self.raft.state.instance(instance));
         let spec = known.and_then(|instance| self.raft.state.spec_of(instance));
@@ -134,7 +134,7 @@ impl World {
         broken.or_else(|| self.forgotten_time())
     }
 
-    /// Checks that a leader that has been in office for a while has decided on every past due time.
+    /// Checks that an established leader has decided on every past due time.
     fn forgotten_time(&self) -> Option<String> {
         let leader = self.raft.leader?;
         let since = self.masters[leader].leads.as_ref()?.since;

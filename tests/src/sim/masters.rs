@@ -1,8 +1,8 @@
 //! Simulates the work of the leader: planning, detecting failed nodes, collecting reports and updating agents.
 //!
 //! Invariant: the simulated leader works like `skein-master`. It has at most one plan and one batch of reports in
-//! flight, everything else is level-triggered, and all of its memory ends with the term.
-//! Deliberately not here: the decisions (`skein-master-planner`) and the log (`raft`).
+//! flight, everything else is level-triggered, and all of its memory is discarded with the term.
+//! See `skein-master-planner` for the decisions and `raft` for the log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,7 +48,7 @@ pub struct Leader {
     pub(super) sessions: BTreeMap<usize, Session>,
     pub(super) book: EndpointBook,
     pub(super) drains: Drains,
-    /// Instances that balancers have let go of, so that they may be stopped.
+    /// Instances that balancers no longer use, so that they may be stopped.
     pub(super) released: BTreeSet<InstanceId>,
     /// Latest entry of the endpoint book that sessions were notified of.
     pub(super) number: u64,
@@ -57,7 +57,7 @@ pub struct Leader {
     hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
     liveness: FailureDetector,
     pub(super) autoscaler: Autoscaler,
-    /// When each node was last heard. Kept separately from `liveness`, to check it.
+    /// When each node last sent a message. Kept separately from `liveness`, to check it.
     pub heard: BTreeMap<NodeId, u64>,
     /// Nodes that were late when the term began.
     pub late: BTreeSet<NodeId>,
@@ -484,7 +484,7 @@ impl World {
         self.send_told(master, stream, update, endpoints);
     }
 
-    /// Ends the sessions of nodes that were removed by force. Such a node must register again.
+    /// Closes the sessions of nodes that were removed by force. Such a node must register again.
     fn end_sessions_of_strangers(&mut self, master: usize, term: u64) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let Some(leader) = self.leader(master, term) else { return };

@@ -1,8 +1,8 @@
 //! Simulates the streams between agents and masters, and their faults.
 //!
-//! Invariant: as with TCP, a stream that lost a message delivers nothing after it. Only a `hostile` network repeats and
-//! reorders messages within a stream.
-//! Deliberately not here: the senders of messages (`node`, `masters`).
+//! Invariant: as with TCP, a stream that lost a message delivers nothing after it. Only a `hostile` network duplicates
+//! and reorders messages within a stream.
+//! See `node` and `masters` for the senders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,7 @@ pub enum Message {
 #[derive(Debug)]
 pub struct Stream {
     pub node: usize,
-    /// The life of the agent that opened the stream.
+    /// The incarnation of the agent that opened the stream.
     pub life: u64,
     pub master: usize,
     lanes: [Lane; 2],

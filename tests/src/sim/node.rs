@@ -1,9 +1,9 @@
 //! Simulates a machine: its container engine, and the shell around the core of the agent.
 //!
 //! Invariant: the simulated shell works like `skein-agent`. It lists the containers once at startup and calls
-//! `reconcile` after every input. The checkpoint is written with a short delay, but always before the agent obeys a new
-//! leader, and before it reports the end of an instance or a new attempt.
-//! Deliberately not here: decisions (`skein_agent_core`) and faults (`chaos`).
+//! `reconcile` after every input. The checkpoint is written with a short delay, but always before the agent accepts a
+//! new leader, and before it reports the end of an instance or a new attempt.
+//! See `skein_agent_core` for the decisions and `chaos` for the faults.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -44,11 +44,11 @@ pub struct Node {
     /// Whether messages in each direction are blocked.
     pub cut: [bool; 2],
     pub engine: Engine,
-    /// Number of starts of the agent. Results of actions from an earlier life are dropped.
+    /// Number of starts of the agent. Results of actions from an earlier incarnation are dropped.
     pub life: u64,
     pub agent: Option<Agent>,
     pub checkpoint: Checkpoint,
-    /// The highest term that the agent has obeyed, as observed from outside.
+    /// The highest term that the agent has accepted, as observed from outside.
     pub obeyed: u64,
 }
 
@@ -90,7 +90,7 @@ impl World {
         self.wall(self.nodes[node].skew)
     }
 
-    /// Returns the agent if it is still in that life.
+    /// Returns the agent unless it has restarted since that incarnation.
     pub(super) fn agent(&mut self, node: usize, life: u64) -> Option<&mut Agent> {
         let node = &mut self.nodes[node];
         if node.life == life { node.agent.as_mut() } else { None }
@@ -178,7 +178,7 @@ impl World {
         let Some(open) = open.filter(|open| open.id == stream) else { return };
         open.heard = now;
         match message {
-            // A repeated Welcome is ignored.
+            // A duplicate Welcome is ignored.
             Message::Welcome { .. } if open.welcomed => {}
             Message::Welcome { term } => self.welcomed(node, life, term),
             Message::Redirect { leader } => {
@@ -417,7 +417,7 @@ impl World {
         self.turn(node, life);
     }
 
-    /// Returns the current state of one container, or `None` if the engine does not answer.
+    /// Returns the current state of one container, or `None` if the engine does not respond.
     fn glance(
         &mut self,
         node: usize,
@@ -443,7 +443,7 @@ impl World {
         self.turn(node, life);
     }
 
-    /// Lists all containers, and retries after a short delay if the engine does not answer.
+    /// Lists all containers, and retries after a short delay if the engine does not respond.
     pub(super) fn list(&mut self, node: usize, life: u64) {
         let Some(agent) = self.agent(node, life) else { return };
         let at = agent.draw();

@@ -2,7 +2,7 @@
 //! are committed, and the proposer does not learn which.
 //!
 //! Invariant: there is one committed log, and a replaced leader commits nothing more.
-//! Deliberately not here: the real Raft. openraft has its own tests, and our tests of it are in `master`.
+//! The real Raft implementation is covered by openraft's tests and by those in `master`.
 
 use std::collections::VecDeque;
 
@@ -149,7 +149,7 @@ impl World {
         self.lead(winner);
     }
 
-    /// Ends a master process, which restarts as a follower.
+    /// Kills a master process, which restarts as a follower.
     pub(super) fn crash_master(&mut self, master: usize) {
         if !self.masters[master].up {
             return;

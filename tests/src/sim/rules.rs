@@ -2,8 +2,7 @@
 //! independently of it.
 //!
 //! Invariant: the checks do not call the code that they check.
-//! Deliberately not here: invariants of single states (`skein_master_state::invariant`), of jobs (`jobs`) and of agents
-//! (`check`).
+//! See `skein_master_state::invariant` for invariants of individual states, `jobs` for jobs and `check` for agents.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -96,8 +95,8 @@ pub fn stranded(state: &ClusterState, service: &Service, now: Timestamp) -> u32 
     u32::try_from(stranded.count()).unwrap_or(u32::MAX)
 }
 
-/// Returns a rollout step that replaces an old instance before the newest one has been Ready for the monitoring time.
-/// Instances that the same plan ends, as when the service is scaled down, are not monitored any more.
+/// Returns a rollout step that replaces an old instance before the latest one has been Ready for the monitoring time.
+/// Instances that the same plan stops, as when the service is scaled down, are not monitored any more.
 pub fn hurried(state: &ClusterState, plan: &Plan, now: Timestamp) -> Option<String> {
     plan.create.iter().find_map(|new| {
         let service = state.service(new.service)?;

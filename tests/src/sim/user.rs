@@ -1,8 +1,8 @@
-//! Simulates a user who sends one command at a time, and retries it with the same request id until it is answered.
+//! Simulates a user who sends one command at a time, and retries it with the same request id until it gets a response.
 //!
-//! Invariant: `expected` contains exactly the acknowledged writes, except for the service or node of a command that has
-//! not been answered yet.
-//! Deliberately not here: the wire format, and how a real master looks up objects (`master/src/grpc`).
+//! Invariant: `expected` contains exactly the acknowledged writes, except for the service or node of a command that is
+//! still in flight.
+//! See `master/src/grpc` for the wire format and for how a real master looks up objects.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -128,7 +128,7 @@ impl UserCommand {
 }
 
 impl User {
-    /// Returns whether an unanswered command is about this service, so that its state is unknown.
+    /// Returns whether a command in flight affects this service, so that its state is unknown.
     pub fn doubts(&self, name: &str) -> bool {
         self.open.as_ref().is_some_and(|asked| asked.command.service() == Some(name))
     }
@@ -153,7 +153,7 @@ impl World {
         self.user_tries(sequence);
     }
 
-    /// Sends the command (again) to a master that is, or believes to be, the leader.
+    /// Sends the command (again) to a master that is, or believes that it is, the leader.
     pub(super) fn user_tries(&mut self, sequence: u64) {
         let Some(asked) = self.user.open.as_mut().filter(|asked| asked.sequence == sequence) else { return };
         asked.tries += 1;
@@ -248,7 +248,7 @@ impl World {
     }
 
     pub(super) fn user_answered(&mut self, sequence: u64, outcome: Result<Outcome, Rejection>) {
-        // The answer may be lost, but not forever.
+        // The response may be lost, but not forever.
         if self.calm || !self.dice.percent(8) {
             self.conclude(sequence, Some(outcome));
         }
@@ -456,7 +456,7 @@ impl World {
             update: update_policy(name),
             ..ServiceSpec::new(name, container(&self.image()))
         };
-        // Large instances quickly fill a node of 8 GiB, so that instances compete for room.
+        // Large instances quickly fill a node of 8 GiB, so that instances compete for capacity.
         let sizes = [(3, 64), (2, 1_024), (3, 2_560), (2, 4_000)];
         let memory = self.dice.weighted(&sizes).unwrap_or(64);
         spec.resources.reservation =

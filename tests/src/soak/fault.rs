@@ -1,8 +1,7 @@
-//! Causes faults, and records which containers they may have changed.
+//! Injects faults, and records which containers they may have changed.
 //!
 //! Invariant: an expected container of `still` that is missing or changed is a violation. Only containers that were
 //! killed here are no longer expected.
-//! Deliberately not here: when the faults end.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +13,7 @@ use crate::{deployment::Deployment, docker::Container, wait};
 
 const SERVICE_NAME: &str = "io.skein.service-name";
 const INSTANCE: &str = "io.skein.instance";
-/// Maximum downtime of a killed program: shorter than the silence after which a node is declared down.
+/// Maximum downtime of a killed process: shorter than the heartbeat timeout after which a node is declared down.
 const LONGEST_ABSENCE_MS: u64 = 3_000;
 const LONGEST_PAUSE_MS: u64 = 5_000;
 
@@ -30,7 +29,7 @@ impl Faults {
         Ok(Self { random, expected: expected.collect() })
     }
 
-    /// Causes one fault, repairs it, and lets the cluster run for a while. Returns a description of the fault.
+    /// Injects one fault, repairs it, and lets the cluster run for a while. Returns a description of the fault.
     pub async fn strike(&mut self, cluster: &Deployment) -> Result<String> {
         let done = match self.random.random_range(0..12) {
             0..=2 => self.kill_leader(cluster).await?,
@@ -126,7 +125,7 @@ impl Faults {
         Ok(breaches)
     }
 
-    /// Starts every program that does not run.
+    /// Starts every process that is not running.
     pub async fn restart_all(&mut self, cluster: &Deployment) -> Result<()> {
         for unit in cluster.masters.iter().chain(&cluster.agents) {
             unit.start().await?;

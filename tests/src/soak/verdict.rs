@@ -1,7 +1,6 @@
 //! Checks after the faults that the cluster recovers and that nothing was lost.
 //!
 //! Invariant: the report contains every violation.
-//! Deliberately not here: causing faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -180,7 +179,7 @@ async fn check_marks(cluster: &Deployment, history: &[Write]) -> Result<Vec<Stri
     Ok(breaches)
 }
 
-/// Checks that exactly the wanted instances have running containers, and that every container belongs to an instance.
+/// Checks that exactly the desired instances have running containers, and that every container belongs to an instance.
 async fn compare(cluster: &Deployment) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     let instances = cluster.client.instances("").await?;

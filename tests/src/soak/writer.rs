@@ -1,7 +1,8 @@
-//! Writes continuously during the faults, and records the answers.
+//! Writes continuously during the faults, and records the responses.
 //!
 //! Invariant: there is one write at a time. The next one starts when the outcome of the previous one is known, or was
-//! recorded as unknown. Deliberately not here: checking the history (`verdict`).
+//! recorded as unknown.
+//! See `verdict` for the checks of the history.
 
 use std::{
     sync::Arc,
@@ -33,7 +34,7 @@ pub enum Change {
 /// The outcome of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Acknowledged, with the revision in the answer.
+    /// Acknowledged, with the revision in the response.
     Acknowledged(u64),
     Unknown(String),
 }
@@ -53,7 +54,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Ends the loop after the current write.
+    /// Stops the loop after the current write.
     pub async fn stop(self) -> Result<Vec<Write>> {
         self.stop.cancel();
         self.task.await.context("the writer")

@@ -48,7 +48,7 @@ pub async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> 
     cluster.agents[n2].kill().await?;
     hook.until("NodeDown", "n2", "firing").await?;
     alertmanager.until("n2", true).await?;
-    // Silences n1 for a later step. Once this write is in the log, so is the webhook's answer. Without that, the next
+    // Silences n1 for a later step. Once this write is in the log, so is the webhook's response. Without that, the next
     // leader would notify again.
     let made = cluster.skein(&["alert", "silence", "add", "node=n1", "--for", "10m", "-o", "name"]).await?;
 
@@ -145,7 +145,7 @@ async fn refused(cluster: &Deployment) -> Result<()> {
     Ok(())
 }
 
-/// A webhook that records its notifications, or answers 503.
+/// A webhook that records its notifications, or responds with 503.
 struct Hook {
     url: String,
     taken: Arc<Mutex<Vec<Value>>>,
@@ -211,7 +211,7 @@ impl Hook {
     }
 }
 
-/// A real Alertmanager, with its data in the folder of the test.
+/// A real Alertmanager, with its data in the directory of the test.
 struct Alertmanager {
     child: Child,
     address: String,

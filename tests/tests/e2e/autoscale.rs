@@ -1,8 +1,8 @@
 //! Tests autoscaling with real processes and real Docker.
 //!
-//! Invariant tested: after a tenfold increase of the load there are enough instances, and after its end they are
-//! removed again. No request fails, even when leaders are killed (-9). Each decision is applied once. A service that
-//! was scaled to zero starts again for a request.
+//! Invariant tested: after a tenfold increase of the load there are enough instances, and they are removed when the
+//! load drops. No request fails, even when leaders are killed (-9). Each decision is applied once. A service that was
+//! scaled to zero starts again for a request.
 
 use std::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ async fn replicas(cluster: &Deployment, service: &str) -> Result<(u32, u32), Str
     Ok((status.desired, status.ready))
 }
 
-/// Waits until the service wants and has this number of instances.
+/// Waits until the service's desired and ready instance counts meet the condition.
 async fn stands(
     cluster: &Deployment,
     service: &str,
@@ -56,7 +56,7 @@ async fn stands(
     .await
 }
 
-/// Sends one request, and waits for the answer without a time limit.
+/// Sends one request, and waits for the response without a timeout.
 async fn ask(address: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: rare\r\nConnection: close\r\n\r\n").await?;

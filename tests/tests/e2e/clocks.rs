@@ -1,8 +1,8 @@
 //! Tests with real processes whose wall clocks are wrong, or jump.
 //!
-//! Invariant tested: wrong clocks stop no cluster and no container. Where a person has to correct a clock, the error names
-//! both times.
-//! Deliberately not here: how the masters find their common time (`master/consensus/src/clock.rs`).
+//! Invariant tested: clock skew stops neither the cluster nor a container. If an operator has to correct a clock, the
+//! error shows both times.
+//! See `master/consensus/src/clock.rs` for how the masters agree on the time.
 
 use std::time::{Duration, SystemTime};
 
@@ -69,7 +69,7 @@ pub async fn a_cluster_that_was_off_for_two_years_returns_by_itself() -> Result<
             wrong.give_to(master)?;
         } else {
             clock.give_to(master)?;
-            // So the master with the wrong clock is the first to stand for election.
+            // Makes the master with the wrong clock the first to start an election.
             master.set("election-timeout", "2s")?;
         }
         master.start().await?;
@@ -146,7 +146,7 @@ pub async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()>
     let wrong = lines.filter(|line| line["time"].as_str().is_some_and(|time| is_in_days(time, TWO_YEARS)));
     ensure!(wrong.count() > 0, "the clock of the leader was not wrong: {audit}");
 
-    // A user who did not get the first answer sends the same request again.
+    // A user who did not get the first response retries the request.
     write(&cluster, leader, "first", "once").await?;
     let found = cluster.client.service("web").await?;
     let value = found.spec.as_ref().and_then(|spec| spec.labels.get(LABEL));
@@ -158,7 +158,7 @@ pub async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()>
 }
 
 pub async fn a_wrong_clock_is_named_and_only_has_to_be_corrected() -> Result<()> {
-    /// The battery of the machine's clock is empty, and the right time comes over the network later.
+    /// The machine's RTC battery is dead, and the correct time arrives over the network later.
     const LONG_AGO: i32 = -9000;
     let cluster = start(1, 0).await?;
     cluster.log_in("anna", &["--role", "viewer"]).await?;

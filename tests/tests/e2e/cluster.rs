@@ -2,7 +2,7 @@
 //! failure to the removal.
 //!
 //! Invariant tested throughout: a failure in the control plane affects no container, and no container with our label is
-//! left at the end. Deliberately not here: timing (the benchmarks).
+//! left at the end.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -100,7 +100,7 @@ async fn read_logs(cluster: &Deployment, instance: &Instance) -> Result<()> {
     .await
 }
 
-/// Each instance answers on its own endpoint, from its own container.
+/// Each instance responds on its own endpoint, from its own container.
 async fn everybody_answers(instances: &[Instance]) -> Result<()> {
     let mut hosts = BTreeSet::new();
     for instance in instances {

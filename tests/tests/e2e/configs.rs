@@ -2,7 +2,8 @@
 //! masters, and `skein exec`.
 //!
 //! Invariant tested: a container reads the content that its generation was deployed with, and no file is left on the
-//! nodes at the end. Deliberately not here: terminals (`agent/tests/docker/exec.rs`).
+//! nodes at the end.
+//! See `agent/tests/docker/exec.rs` for terminals.
 
 use std::{fs, path::Path, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Tests the entry points of a node with real processes and real Docker: a port in `mode: host`, and a front load
 //! balancer that sends the client address in a PROXY header.
 //!
-//! Deliberately not here: the headers that instances receive (`agent/balancer`, `tests/proxy_header`).
+//! See `agent/balancer` (`tests/proxy_header`) for the headers that instances receive.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Tests with real processes and real Docker that the examples do what their comments say.
 //!
 //! Invariant: the files in `examples/` are deployed as they are, and the tests check the statements in their comments.
-//! Deliberately not here: `shop` (`e2e/stack`), `configs` (`e2e/configs`).
+//! See `e2e/stack` for `shop`, and `e2e/configs` for `configs`.
 
 use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 
@@ -66,7 +66,7 @@ pub async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
     let migrated = cluster.client.instances("job_migrate").await?;
     let [migrated] = migrated.as_slice() else { anyhow::bail!("ran {} times", migrated.len()) };
     let story = cluster.skein(&["instance", "events", &migrated.id]).await?;
-    // The job may end before it was ever seen as ready.
+    // The job may finish before it was ever seen as ready.
     for step in ["assigned", "exit code 0"] {
         ensure!(story.contains(step), "no {step} in\n{story}");
     }
@@ -294,7 +294,7 @@ pub async fn requests_are_shared_as_it_says() -> Result<()> {
     end(cluster, "balance").await
 }
 
-/// Sends one request, and returns the host name of the instance that answers.
+/// Sends one request, and returns the host name of the instance that responds.
 async fn who(edge: &str) -> Result<String, String> {
     who_for(edge, "").await
 }
@@ -317,7 +317,7 @@ pub async fn who_is_near_answers_first() -> Result<()> {
         cluster.ready(service, 3, LIMIT).await?;
     }
     let nodes = cluster.ingresses();
-    // On each node, or in each zone, always the same instances answer.
+    // On each node, or in each zone, the same instances always respond.
     for (port, sizes) in [(8086, [1, 1, 1]), (8087, [1, 2, 2])] {
         for (node, size) in nodes.iter().zip(sizes) {
             let edge = format!("{node}:{port}");
@@ -377,7 +377,7 @@ pub async fn a_canary_gets_its_share_until_it_is_promoted() -> Result<()> {
     end(cluster, "canary").await
 }
 
-/// Sends a datagram from a new source port, and returns the instance that answers. Lost datagrams are sent again.
+/// Sends a datagram from a new source port, and returns the instance that responds. Lost datagrams are retried.
 async fn ask(edge: &str) -> Result<String, String> {
     let asking = async {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;

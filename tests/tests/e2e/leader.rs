@@ -1,8 +1,8 @@
 //! Kills the leader (-9) at random points of rollouts, drains, rebalances and scheduled runs, with real processes and
 //! real Docker.
 //!
-//! Invariant tested: the next leader continues where the previous one stopped. Nothing is done twice or left out, and
-//! no service ever has fewer Ready instances than it requires.
+//! Invariant tested: the next leader continues where the previous one stopped. Nothing is done twice or skipped, and no
+//! service ever has fewer Ready instances than it requires.
 //!
 //! ```text
 //! SKEIN_POINTS=10 SKEIN_SEED=4 cargo nextest run --workspace -E 'binary(e2e) & test(leader::)' --no-capture

@@ -118,7 +118,7 @@ fn test(name: &str, function: impl AsyncFnOnce() -> Result<()> + Send + 'static)
     Trial::test(name, || machines::isolated(function).map_err(|error| format!("{error:?}").into()))
 }
 
-/// Leaves a test to `make test-all`.
+/// Skips a test except in `make test-all`.
 fn slow(test: Trial) -> Trial {
     test.with_ignored_flag(!runs_all_tests())
 }

@@ -113,7 +113,7 @@ async fn same_as_top(cluster: &Deployment, prometheus: &Prometheus) -> Result<()
     Ok(())
 }
 
-/// A real Prometheus, with its data in the folder of the test.
+/// A real Prometheus, with its data in the directory of the test.
 struct Prometheus {
     child: Child,
     log: PathBuf,

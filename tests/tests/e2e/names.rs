@@ -1,7 +1,5 @@
 //! Tests with real Docker that services find each other by name. Containers use the name server and the virtual
 //! addresses of their nodes, which also work without masters and after agents restart without them.
-//!
-//! Deliberately not here: the resolution of names (`agent/core`) and DNS packets (`agent`).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -41,7 +39,7 @@ async fn resolve(cluster: &Deployment, name: &str) -> Result<String> {
     Ok(run(cluster, "names_asker", &["resolve", name]).await?.1.trim().to_owned())
 }
 
-/// Sends `count` requests, which must all succeed, and returns the host names that answered.
+/// Sends `count` requests, which must all succeed, and returns the host names that responded.
 async fn answered(cluster: &Deployment, url: &str, count: usize) -> Result<BTreeSet<String>> {
     let mut seen = BTreeSet::new();
     for _ in 0..count {

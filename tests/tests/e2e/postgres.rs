@@ -1,7 +1,7 @@
-//! Tests backups of a real PostgreSQL: a client writes while they are made, its node loses power, and another
-//! node continues with the last backup. Prints for how long the database was away. The backups are in a bucket.
+//! Tests backups of a real PostgreSQL: a client writes while they are taken, its node loses power, and another node
+//! continues with the last backup. Prints the database's downtime. The backups are in a bucket.
 //!
-//! Deliberately not here: backups of files (`volumes`).
+//! See `volumes` for file backups.
 
 use std::{
     fs,
@@ -27,9 +27,9 @@ use tokio::{
 use crate::s3_server;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Time limit of a statement.
+/// Timeout of a statement.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
-/// The commands for a backup of PostgreSQL are those that users read here.
+/// The test reads the PostgreSQL backup commands from this page of the manual.
 const MANUAL: &str = include_str!("../../../docs/volume-backups.md");
 
 /// A connection in PostgreSQL's own protocol, which is simple without a password.
@@ -78,7 +78,7 @@ impl Session {
     }
 }
 
-/// Adds numbered rows until the database is gone. `last` is the newest one that the database has acknowledged.
+/// Adds numbered rows until the database is gone. `last` is the latest one that the database has acknowledged.
 async fn write_rows(mut database: Session, last: Arc<AtomicU32>) {
     for number in 1.. {
         if database.ask(&format!("INSERT INTO orders VALUES ({number})")).await.is_err() {
@@ -111,7 +111,7 @@ volumes:
     ))
 }
 
-/// Deploys the database, and says where its backups are.
+/// Deploys the database, and configures its backup location.
 async fn deploy(cluster: &Deployment) -> Result<()> {
     let folder = cluster.directory();
     fs::write(folder.join("compose.yaml"), compose()?)?;
@@ -134,7 +134,7 @@ async fn connect(address: &str) -> Result<Session> {
     .await
 }
 
-/// A mistake is undone while its client stays connected.
+/// Restores deleted data while the client stays connected.
 async fn delete_and_restore(cluster: &Deployment, database: &mut Session) -> Result<()> {
     database.ask("CREATE TABLE orders (number int PRIMARY KEY)").await?;
     database.ask("INSERT INTO orders SELECT generate_series(-9, 0)").await?;

@@ -64,7 +64,7 @@ async fn connect(node: &str, trusted: &CertificateDer<'static>) -> Result<TlsStr
     Ok(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
 }
 
-/// Sends one request, and returns head and body of the answer. The connection stays open.
+/// Sends one request, and returns head and body of the response. The connection stays open.
 async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), host: &str, path: &str) -> Result<String> {
     stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).await?;
     let mut answer = Vec::new();

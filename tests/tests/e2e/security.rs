@@ -1,8 +1,9 @@
-//! Tests a secured cluster with real processes and real Docker: secrets, users, programs in other languages, and nodes
+//! Tests a secured cluster with real processes and real Docker: secrets, users, clients in other languages, and nodes
 //! that are removed.
 //!
-//! Invariant tested: the content of a secret is in the memory of the nodes that need it and in no file, log or answer.
-//! Deliberately not here: every call with every role, and how a plain cluster is secured (`master/tests/cluster`).
+//! Invariant tested: the content of a secret is in the memory of the nodes that need it and in no file, log or
+//! response.
+//! See `master/tests/cluster` for every call with every role, and for securing a plaintext cluster.
 
 use std::{fs, path::Path, process::Output, sync::Arc, time::Duration};
 
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 const LIMIT: Duration = Duration::from_secs(40);
-/// Masters need 10 s to notice a node that is silent, so what happens within this time has another cause.
+/// Masters need 10 s to notice an unresponsive node, so what happens within this time has another cause.
 const AT_ONCE: Duration = Duration::from_secs(5);
 const SECRETS: &str = "services:
   web:
@@ -49,7 +50,7 @@ const EXTERNAL: &str = "services:
 secrets:
   token: { external: true }
 ";
-/// Why the masters refuse the agent of a removed node.
+/// Why the masters reject the agent of a removed node.
 const UNKNOWN: &str = "the masters do not recognize this node's key";
 /// All that a machine has written to its disk, including Docker's data, and the logs.
 const DISKS: &str = "/.disk /mnt";
@@ -90,7 +91,7 @@ async fn files_with(cluster: &Deployment, directories: &str, text: &str) -> Resu
     Ok(found)
 }
 
-/// Returns everything that the cluster and Docker tell about the service and its secrets.
+/// Returns everything that the cluster and Docker report about the service and its secrets.
 async fn everything_told(cluster: &Deployment) -> Result<String> {
     let mut told = String::new();
     for command in [
@@ -123,7 +124,7 @@ pub async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
     reads(&cluster, "shop", "/run/secrets/tls.key", &key).await?;
     let before = cluster.containers().await?;
 
-    // A new version replaces one instance after the other.
+    // A new version replaces the instances one at a time.
     let edges = cluster.published(8080).await?;
     let watcher = Watcher::start(Arc::clone(&cluster.client), 3, 0, "shop_web");
     wait::until("the watch has begun", LIMIT, async || {
@@ -215,7 +216,7 @@ pub async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
-/// Runs a program in the folder of the cluster, with this token in its environment.
+/// Runs a program in the directory of the cluster, with this token in its environment.
 async fn run(cluster: &Deployment, program: impl AsRef<Path>, words: &[&str], token: &str) -> Result<Output> {
     let mut command = Command::new(program.as_ref());
     command.args(words).env("SKEIN_TOKEN", token).current_dir(cluster.directory());
@@ -228,7 +229,7 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// Returns the example in Python from the manual for these masters.
+/// Returns the manual's Python example for these masters.
 fn python_example(masters: &str) -> Result<String> {
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/security.md");
     let manual = fs::read_to_string(manual)?;
@@ -239,7 +240,7 @@ fn python_example(masters: &str) -> Result<String> {
     Ok(example.replace(addresses, masters))
 }
 
-/// A program in Python that makes one call after the other, each over a new connection, until the file `enough` exists.
+/// A Python script that makes calls in a loop, each over a new connection, until the file `enough` exists.
 fn busy_python(example: &str) -> String {
     let example = example.replace('\n', "\n    ");
     format!(
@@ -253,7 +254,7 @@ while not pathlib.Path('enough').exists():
     )
 }
 
-/// Calls masters as programs do that know only the file `ca.pem` and a token.
+/// Calls the masters like a client that has only `ca.pem` and a token.
 async fn serves_standard_clients(cluster: &Deployment, masters: &[String], token: &str) -> Result<()> {
     let openssl = tools::find("openssl", "docker")?;
     let connect = ["s_client", "-connect", &masters[0], "-verify_return_error", "-alpn", "h2"];
@@ -289,7 +290,7 @@ pub async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<
     let masters = cluster.api_addresses();
     serves_standard_clients(&cluster, &masters, &token).await?;
 
-    // They go on with the same file while the cluster key is replaced.
+    // The clients keep working with the same file while the cluster key is rotated.
     let python = tools::unpacked("python/bin/python", "clients")?;
     let program = busy_python(&python_example(&masters.join(","))?);
     let words = ["-c", &program];
@@ -349,7 +350,7 @@ pub async fn killed_processes_return_but_a_removed_node_needs_a_new_token() -> R
 
     cluster.skein(&["node", "rm", "n2", "--force"]).await?;
     refused(&cluster, 1, AT_ONCE).await?;
-    // It tries its used token once more, and all masters give the same reason.
+    // The agent retries its used token, and all masters give the same reason.
     wait::throughout("the node stays out, and its log is short", Duration::from_secs(2), async || {
         let nodes =
             cluster.skein(&["node", "ls", "-o", "name"]).await.map_err(|error| format!("{error:#}"))?;
@@ -372,7 +373,7 @@ pub async fn killed_processes_return_but_a_removed_node_needs_a_new_token() -> R
     cluster.finish(&[warnings::STOPPED_MASTERS, warnings::REFUSED_AGENT]).await
 }
 
-/// Returns how often the log of the second agent says that masters refuse it.
+/// Returns how often the second agent has logged that the masters reject it.
 fn refusals(cluster: &Deployment) -> usize {
     cluster.agents[1].output().matches(UNKNOWN).count()
 }

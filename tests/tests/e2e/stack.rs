@@ -2,7 +2,8 @@
 //! drained, rebalanced and removed.
 //!
 //! Invariant tested throughout: the service with the update order start-first never has fewer Ready instances than it
-//! requires. Deliberately not here: failures (`e2e/cluster`).
+//! requires.
+//! See `e2e/cluster` for failures.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -41,7 +42,7 @@ pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
         runs(&cluster, service, "skein-sample:v1", &nodes).await?;
     }
     let edges = cluster.published(8080).await?;
-    // In mode tcp a persistent connection ends with its instance, so the test uses none.
+    // In mode tcp a persistent connection closes with its instance, so the test uses none.
     let traffic = Traffic::start(&edges, Shape { kept: 0, per_second: 0, fresh_per_second: 200 });
     let watcher = Watcher::start(Arc::clone(&cluster.client), 1, 0, EDGE);
     wait::until("the watch has begun", LIMIT, async || {
@@ -73,7 +74,7 @@ pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
         let image = if service == EDGE { "skein-sample:v1" } else { "skein-sample:v2" };
         runs(&cluster, service, image, &others).await?;
     }
-    // After the node is active again, only services that run on every node start there by themselves.
+    // After the node is active again, only services that run on every node start there automatically.
     cluster.skein(&["node", "activate", drained]).await?;
     runs(&cluster, "shop_watcher", "skein-sample:v2", &nodes).await?;
     let moves = cluster.skein(&["rebalance", "--dry-run"]).await?;

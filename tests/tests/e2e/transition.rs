@@ -1,8 +1,8 @@
-//! Tests with real processes and real Docker that a cluster in plain text is secured, and then gets another cluster key, while
+//! Tests with real processes and real Docker that a plaintext cluster is secured and its key is then rotated, while
 //! users write and read, and clients of a service send requests.
 //!
 //! Invariant tested: no call and no request fails, and no container is touched.
-//! Deliberately not here: the calls of each step (`master/tests/cluster`).
+//! See `master/tests/cluster` for the calls of each step.
 
 use std::time::Duration;
 

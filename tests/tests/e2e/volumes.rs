@@ -1,6 +1,6 @@
-//! Tests backups of volumes with real processes and real Docker, and the way of files into containers and back.
+//! Tests volume backups, and copying files into and out of containers, with real processes and real Docker.
 //!
-//! Deliberately not here: rules for what is saved and kept (`master/tests/cluster`), and the repository (`agent/volumes`).
+//! See `master/tests/cluster` for backup and retention rules, and `agent/volumes` for the repository.
 
 use std::{fs, time::Duration};
 

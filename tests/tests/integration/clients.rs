@@ -2,7 +2,8 @@
 //! gRPC libraries, against three masters.
 //!
 //! Invariant tested: a deployment succeeds although the leader is lost, changes only the image, and is rolled back if
-//! the image does not start. Deliberately not here: all cases of each call (`reflection`).
+//! the image does not start.
+//! See `reflection` for the individual calls.
 
 use std::{
     ffi::OsString,
@@ -17,7 +18,7 @@ use skein_tests::{cluster::Cluster, reflection::Reflected, tools};
 use tempfile::TempDir;
 use tokio::{process::Command, time::timeout};
 
-/// Time limit of one program: a rollout with an election in between, on a busy machine.
+/// Timeout of one program: a rollout with an election in between, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
 const STEP: &str = "clients";
 const REFUSED: i32 = 2;
@@ -123,7 +124,7 @@ async fn deploys(program: &Program) -> Result<()> {
     let wrong = deploy("web", "not an image").await?;
     ensure!(wrong.0 == Some(REFUSED) && wrong.2.contains("spec.container.image: "), "{wrong:?}");
 
-    // The program must find the new leader by itself.
+    // The program must find the new leader automatically.
     let leader = cluster.leader().await?;
     cluster.kill_master(leader).await?;
     let updated = deploy("web", "sample:2").await?;

@@ -1,9 +1,9 @@
 //! Runs commands in instances through any master, and tests output, input, terminal sizes, exit codes and
 //! interruptions.
 //!
-//! Invariant tested: a call ends in bounded time, with its exit code or with a reason. If the caller disconnects, the
-//! command ends. A slow reader causes no unbounded buffers. Deliberately not here: real containers
-//! (`agent/tests/docker/exec.rs`), terminals (`e2e/exec`).
+//! Invariant tested: a call finishes in bounded time, with its exit code or with a reason. If the caller disconnects,
+//! the command is terminated. A slow reader causes no unbounded buffers.
+//! See `agent/tests/docker/exec.rs` for real containers and terminals.
 
 use std::time::Duration;
 
@@ -187,7 +187,7 @@ async fn much_goes_through_and_a_slow_reader_holds_up_only_its_command() -> Resu
     ensure!(cluster.client.nodes().await?.iter().all(|node| node.liveness() == v1::Liveness::Ready));
     commands_running(&cluster, 10).await?;
 
-    // A command ends when its caller disconnects, even if it never read its input.
+    // A command is terminated when its caller disconnects, even if it never read its input.
     drop((slow, deaf));
     commands_running(&cluster, 1).await?;
     drop(flooding);
@@ -208,7 +208,7 @@ async fn every_end_is_told() -> Result<()> {
     cluster.end_container(on_first, 137).await?;
     ensure!(killed.end().await?.1 == 137);
 
-    // The agent ends.
+    // The agent stops.
     let mut orphan = call(&cluster, master, &on_second.id, &["hang"]).await?;
     cluster.stop_agent("n2").await?;
     let lost = orphan.end().await.expect_err("an error");
@@ -247,7 +247,7 @@ async fn every_end_is_told() -> Result<()> {
     cluster.stop().await
 }
 
-/// Connects to something else than a command. Returns the answer to these bytes.
+/// Connects to a target other than a command. Returns the response to these bytes.
 async fn connect(cluster: &Cluster, master: usize, to: ConnectTo, bytes: &[u8]) -> Result<Vec<u8>, Status> {
     let (requests, stream) = mpsc::channel(4);
     let start = v1::ExecStart { target: "web".to_owned(), connect_to: Some(to), ..Default::default() };

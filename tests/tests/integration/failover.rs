@@ -1,7 +1,8 @@
 //! Kills, stops, adds and removes masters while clients and agents are connected.
 //!
 //! Invariant tested: an acknowledged write is never lost, a watch neither skips nor repeats changes, and containers are
-//! not affected. Deliberately not here: failures of nodes (`integration/nodes`).
+//! not affected.
+//! See `integration/nodes` for node failures.
 
 use std::{
     collections::BTreeMap,

@@ -77,7 +77,7 @@ async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
         Ok(of_interest.iter().map(|run| due(run)).collect::<Vec<_>>())
     })
     .await?;
-    // A run that started before `apply` answered is not among the expected ones.
+    // A run that started before `apply` returned is not among the expected ones.
     let seen: Vec<_> = seen.into_iter().filter(|time| *time >= first).collect();
     ensure!(seen == expected, "{seen:?} instead of {expected:?}");
     cluster.stop().await

@@ -3,7 +3,7 @@
 //!
 //! Invariant: the system assigns the ports, and every wait has a condition. All tests are one executable, because
 //! linking is the most expensive part of building them.
-//! Deliberately not here: Docker (`e2e`), and thousands of random faults (`sim`).
+//! See `e2e` for tests with Docker, and `sim` for thousands of random faults.
 
 #![allow(clippy::expect_used, clippy::unwrap_used)] // the allowance for tests does not reach their helper functions
 

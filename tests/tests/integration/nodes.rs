@@ -1,7 +1,8 @@
-//! Tests nodes that fail, nodes that return, and the failure of too many nodes at once.
+//! Tests nodes that fail, nodes that return, and the simultaneous failure of too many nodes.
 //!
 //! Invariant tested: the instances of a failed node are replaced once, its old instances are removed when it returns,
-//! and a mass failure causes no replacements. Deliberately not here: real containers (`e2e_*`).
+//! and a mass failure causes no replacements.
+//! See `e2e` for real containers.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! Tests how the programs refuse wrong flags, unsafe addresses and corrupt data.
+//! Tests how the binaries reject invalid flags, unsafe addresses and corrupt data.
 //!
-//! Invariant tested: a refusal has its own exit code, names the cause and the solution, and happens before the program
-//! serves any request. Deliberately not here: clusters with several masters (`e2e/cluster`).
+//! Invariant tested: each rejection has its own exit code, states the cause and the solution, and happens before the
+//! process serves any request.
+//! See `e2e/cluster` for clusters with several masters.
 
 use std::{
     fs,
@@ -34,7 +35,7 @@ async fn wrong_flags_are_named() -> Result<()> {
     let data = data.to_str().context("a path in UTF-8")?;
     let master = ["run", "--name", "m1", "--data-dir", data];
     let agent = ["run", "--name", "n1", "--data-dir", data];
-    // Program, arguments, further arguments, and the text that the refusal must contain.
+    // Binary, arguments, further arguments, and the text that the error must contain.
     let cases: [Refusal; 7] = [
         ("skein-master", &master, &["--frobnicate"], &["--frobnicate"]),
         ("skein-master", &master, &["--api-address", "nowhere"], &["api-address", "nowhere"]),

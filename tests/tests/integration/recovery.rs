@@ -1,6 +1,6 @@
 //! An old backup is restored while newer containers run.
 //!
-//! Invariant tested: no container is stopped, started or restarted, neither during the recovery nor by its end.
+//! Invariant tested: no container is stopped, started or restarted, during the recovery or when it finishes.
 
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ async fn containers_that_are_newer_than_the_backup_are_adopted() -> Result<()> {
     ensure!(finish(&cluster).await?.is_empty(), "a repeat changes nothing");
     ensure!(!cluster.client.status(0).await?.recovery_open);
 
-    // Once the masters have started another instance, they have looked at all services.
+    // Once the masters have started another instance, they have reconciled all services.
     cluster.client.scale("web", 4).await?;
     cluster.ready("web", 4).await?;
     cluster.ready("new", 1).await?;

@@ -2,7 +2,6 @@
 //! directions, like grpcurl.
 //!
 //! Invariant tested: every method that a master lists can be called in this way, through a follower.
-//! Deliberately not here: all cases of each call.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,7 +10,7 @@ use serde_json::{Value, json};
 use skein_tests::{cluster::Cluster, reflection::Reflected, wait};
 
 const LIMIT: Duration = Duration::from_secs(20);
-/// Agents use the first two. The others need a cluster key or a folder: `master/tests/cluster/` calls them.
+/// Agents use the first two. The others need a cluster key or a directory: `master/tests/cluster/` calls them.
 const ELSEWHERE: [&str; 7] = [
     "AgentService/",
     "JoinService/",
@@ -45,7 +44,7 @@ struct Caller {
 }
 
 impl Caller {
-    /// Retries until there is an answer, because the leader may be unknown for a moment. The answer must contain
+    /// Retries until there is a response, because the leader may be unknown for a moment. The response must contain
     /// `wanted`.
     async fn call(&mut self, method: &str, mut request: Value, wanted: Value) -> Result<Value> {
         self.called.insert(method.to_owned());
@@ -63,7 +62,7 @@ impl Caller {
         Ok(answer)
     }
 
-    /// Repeats the call until the answer contains `wanted`.
+    /// Retries the call until the response contains `wanted`.
     async fn see(&mut self, method: &str, request: Value, wanted: Value) -> Result<Value> {
         self.called.insert(method.to_owned());
         wait::until(&format!("{method} {request}"), LIMIT, async || {

@@ -1,7 +1,8 @@
 //! Tests services from deployment to deletion, on three real masters and in-memory engines.
 //!
 //! Invariant tested throughout: there is at most one live instance per slot, and the API reports what the engines
-//! contain. Deliberately not here: failures of nodes and masters.
+//! contain.
+//! See `nodes` and `failover` for node and master failures.
 
 use std::time::Duration;
 

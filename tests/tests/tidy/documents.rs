@@ -1,8 +1,9 @@
 //! Checks the rules for documents: line length, valid links, commands that can be typed, examples that Skein accepts,
 //! and complete references.
 //!
-//! Commands are checked against the definitions in clap. Deliberately not here: those of `skein` (`cli/src/args.rs`),
-//! and the content of generated tables (`metrics.rs`, and the tests of the crates that own it).
+//! Commands are checked against the definitions in clap.
+//! The commands of `skein` are checked in `cli/src/args.rs`. Generated tables are checked in `metrics.rs` and by the
+//! crates that own them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,7 @@ const README_LINES: usize = 110;
 /// The blocks of this page are sections of a service, not whole files. `skein-cli` checks them.
 const SECTIONS_ONLY: &str = "docs/x-skein.md";
 
-/// Returns every text between two marks.
+/// Returns every substring between two markers.
 fn between<'a>(text: &'a str, begin: &str, end: &str) -> Vec<&'a str> {
     text.split(begin).skip(1).filter_map(|rest| Some(rest.split_once(end)?.0)).collect()
 }

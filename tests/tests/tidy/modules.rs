@@ -2,7 +2,7 @@
 //! it uses.
 //!
 //! Tests, and modules that only tests use, do not count.
-//! Deliberately not here: dependencies between crates, which are in their manifests (`tidy.rs`).
+//! See `tidy.rs` for dependencies between crates.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -33,7 +33,7 @@ const EXEMPT: &[&str] = &[
     "docs/design/",
     "proto/external/",
     "agent/src/runtime/fake",
-    // These texts become part of the replicated state, in which masters of all versions must agree.
+    // These strings become part of the replicated state, in which masters of all versions must agree.
     "master/state/src/apply/",
 ];
 

@@ -29,7 +29,7 @@ const LARGEST_ANSWER: usize = 4 << 10;
 #[derive(Debug, Clone)]
 pub struct Load {
     pub answered: u64,
-    /// Requests without an answer in time, or with another status than 200.
+    /// Requests that timed out or got a status other than 200.
     pub failed: u64,
     pub p99: Duration,
     pub over: Duration,
@@ -45,7 +45,7 @@ impl Load {
 /// Sends requests with this many clients for this time. Uses wrk if it is installed.
 ///
 /// # Errors
-/// When no request is answered.
+/// When no request gets a response.
 pub async fn run(port: u16, clients: usize, over: Duration) -> Result<Load> {
     match found("wrk") {
         Some(program) => wrk(program, port, clients, over).await,
@@ -102,7 +102,7 @@ fn time_of(text: &str) -> Result<Duration> {
 /// Like [`run`], but always uses the built-in clients.
 ///
 /// # Errors
-/// When no request is answered.
+/// When no request gets a response.
 pub async fn own(port: u16, clients: usize, over: Duration) -> Result<Load> {
     let (told, heard) = tokio::sync::oneshot::channel();
     let worker = thread::spawn(move || {
@@ -154,7 +154,7 @@ async fn one(port: u16, until: Instant) -> Result<(Histogram<u64>, u64)> {
     Ok((times, failed))
 }
 
-/// Sends one request, and returns the status of the answer.
+/// Sends one request, and returns the status of the response.
 async fn ask(port: u16, kept: &mut Option<TcpStream>) -> Result<u16> {
     let stream = match kept {
         Some(stream) => stream,
@@ -178,7 +178,7 @@ async fn connect(port: u16) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Returns the status once the answer is complete.
+/// Returns the status once the response is complete.
 fn whole(answer: &[u8]) -> Result<Option<u16>> {
     let Some(head) = answer.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
     let text = std::str::from_utf8(&answer[..head])?;
@@ -189,10 +189,10 @@ fn whole(answer: &[u8]) -> Result<Option<u16>> {
     Ok((answer.len() >= head + 4 + length).then_some(status))
 }
 
-/// Opens connections that receive one answer each and then stay idle.
+/// Opens connections that receive one response each and then stay idle.
 ///
 /// # Errors
-/// When one of them receives no answer.
+/// When one of them receives no response.
 pub async fn idle(port: u16, count: usize) -> Result<Vec<TcpStream>> {
     let mut open = Vec::with_capacity(count);
     for _ in 0..count {

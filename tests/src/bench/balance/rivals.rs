@@ -1,7 +1,7 @@
 //! Runs HAProxy and nginx from Debian's packages with the settings of the balancer: one thread, the same backends,
 //! persistent connections.
 //!
-//! Invariant: both are started and ended here, with a folder of their own. If one is not installed, its column is
+//! Invariant: both are started and stopped here, each with its own directory. If one is not installed, its column is
 //! empty.
 
 use std::{
@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result};
 
 use crate::{ports::Port, process::Process};
 
-/// Debian installs them in folders that may not be in a user's PATH.
+/// Debian installs them in directories that may not be in a user's PATH.
 const FOLDERS: [&str; 2] = ["/usr/sbin", "/usr/bin"];
 
 /// The load balancer that is measured.

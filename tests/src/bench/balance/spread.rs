@@ -44,7 +44,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     agree(&mut heard, &mut known, REPLICAS as usize).await.context("all agents know all endpoints")?;
     let (mut all, mut each) = (Figure::new(Unit::Milliseconds), Vec::new());
     for change in 0..CHANGES.max(plan.rounds) {
-        // Scales down and up in turn, so that an endpoint is removed and another one is added.
+        // Alternately scales down and up, so that an endpoint is removed and another one is added.
         let replicas = if change % 2 == 0 { REPLICAS - 1 } else { REPLICAS };
         let begin = Instant::now();
         skein.client.scale("web", replicas).await?;

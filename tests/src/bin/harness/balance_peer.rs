@@ -1,7 +1,8 @@
 //! Runs the balancer's proxy as a separate process for benchmarks and tests in shell, or the backends behind it, or its
 //! clients.
 //!
-//! The proxy and the backends run until they are killed. Invariant: the proxy is the one of the agent. It gets its endpoints once, without masters.
+//! The proxy and the backends run until they are killed.
+//! Invariant: the proxy is the agent's own. It gets its endpoints once, without masters.
 
 #![allow(clippy::expect_used, clippy::cast_precision_loss)]
 
@@ -33,7 +34,7 @@ use skein_tests::traffic::{Shape, Traffic};
 use tokio::{net::TcpListener, runtime, sync::Semaphore, task, time};
 use tokio_util::sync::CancellationToken;
 
-/// Connections on which half of the requests are sent one after the other.
+/// Number of persistent connections, which carry half of the requests.
 const PERSISTENT: u32 = 20;
 
 #[derive(Debug, Subcommand)]

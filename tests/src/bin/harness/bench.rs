@@ -1,7 +1,7 @@
 //! Measures and prints the tables of `make bench`.
 //!
 //! Invariant: the exit code is 0 if everything could be measured, whatever the results are, and otherwise 1.
-//! Deliberately not here: building the measured binaries (`tests/bench.sh`).
+//! `tests/bench.sh` builds the measured binaries.
 
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
-//! Breaks the processes and the network of three masters, and prints what their clients lost: `make chaos`.
+//! Injects process and network faults into three masters, and prints what their clients lost: `make chaos`.
 //!
-//! The exit code is 0 only if no promise was broken. See `skein_tests::chaos` for the faults and the checks.
+//! The exit code is 0 only if no guarantee was violated. See `skein_tests::chaos` for the faults and the checks.
 
 use std::{process::ExitCode, time::Instant};
 

@@ -1,6 +1,6 @@
 //! The command line of the long tests and the benchmarks, and of the processes that they start.
 //!
-//! They share one program, because linking the harness takes seconds after every change.
+//! They share one binary, because linking the harness takes seconds after every change.
 
 mod balance_peer;
 mod bench;

@@ -2,7 +2,8 @@
 //! and verifies that nothing was lost, changed or leaked.
 //!
 //! Invariant: the exit code is 0 only if every check succeeded. `--seed` determines the faults, but not their exact
-//! timing. Deliberately not here: the parts (`skein_tests::soak`).
+//! timing.
+//! See `skein_tests::soak` for the implementation.
 
 use std::{process::ExitCode, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Upgrades a cluster from an earlier version to this build and back, under load, and prints what happened.
 //!
-//! Invariant: the exit code is 0 only if nothing was lost, touched or refused. Deliberately not here: the steps
-//! (`skein_tests::upgrade`), and building the earlier version (`tests/upgrade.sh`).
+//! Invariant: the exit code is 0 only if nothing was lost, touched or refused.
+//! See `skein_tests::upgrade` for the steps. `tests/upgrade.sh` builds the earlier version.
 
 use std::{path::PathBuf, process::ExitCode};
 

@@ -1,4 +1,4 @@
-//! `docs/install.md`, "Change master addresses": all of them move at once.
+//! `docs/install.md`, "Change master addresses": all of them move at the same time.
 
 use anyhow::{Result, ensure};
 use skein_tests::{

@@ -1,4 +1,4 @@
-//! `docs/backup.md`: a master that lost everything comes back from a backup, while newer containers run.
+//! `docs/backup.md`: a master that lost everything is restored from a backup, while newer containers run.
 
 use std::fs;
 

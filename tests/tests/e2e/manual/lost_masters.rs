@@ -17,7 +17,7 @@ pub async fn the_last_master_goes_on_alone_and_gets_two_others() -> Result<()> {
     let machines = Machines::new()?;
     let [m1, m2, m3, node] = &three_masters_and_a_node(&machines).await?;
     client(m1).apply(service("web").replicas(1)).await?;
-    // What this master answers, it also has.
+    // A response from this master shows that it has stored the data.
     ready(m3, "web", 1).await?;
     let before = containers(node).await?;
     m1.master().kill().await?;
@@ -32,7 +32,7 @@ pub async fn the_last_master_goes_on_alone_and_gets_two_others() -> Result<()> {
     nodes_ready(m3, &["n1"]).await?;
     ready(m3, "web", 1).await?;
 
-    // One has a token, and the other one the key.
+    // One master joins with a token, and the other with the cluster key.
     let token = join_token(&page.follow(ADD, m3).await?)?;
     page.follow(ADD, m1).await?;
     configure_join(m1, &token)?;

@@ -10,7 +10,7 @@ root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../../../.." && pwd)"
 binaries="$1" output="$2"
 export COMPRESSION=none
 
-# page PATTERN: the command of the manual that begins like this.
+# page PATTERN: prints the manual's command that starts with PATTERN.
 page() { grep -m 1 "^$1" "$root/docs/production.md" | sed "s/_amd64/_$(dpkg --print-architecture)/"; }
 upgrade="$(page 'apt install \./skein_')"
 downgrade="$(page 'apt install --allow-downgrades \./skein_')"
@@ -26,7 +26,7 @@ dpkg-deb --raw-extract "$old" "$output/tree"
 sed -i "s/^Version: .*/Version: $(version "$upgrade")/" "$output/tree/DEBIAN/control"
 dpkg-deb --root-owner-group -Znone --build "$output/tree" "$new" >/dev/null
 
-# An earlier package, whose settings began a cluster in plain text.
+# An earlier package, whose settings bootstrapped a plaintext cluster.
 sed -i 's/^Version: .*/Version: 0.0.1/' "$output/tree/DEBIAN/control"
 cat >"$output/tree/etc/skein/master.toml" <<'END'
 name = "m1"

@@ -68,14 +68,14 @@ container_runs || fail "no container runs"
 container="$(containers)"
 begun="$(docker inspect --format '{{.State.StartedAt}}' "$container")"
 
-# What the agent needs privileges for.
+# Checks the features for which the agent needs privileges.
 until_ok "port 80 is open" sh -c 'ss -ltn | grep "0.0.0.0:80 "'
 until_ok "the name server is open" sh -c 'ss -lun | grep "172.17.0.1:53 "'
 until_ok "the service has a virtual address" sh -c 'ip address show lo | grep "inet 10.254."'
 
 until_ok "the service answers" curl --silent --fail http://127.0.0.1/
 
-# They end when their standard input does.
+# The clients exit when their standard input is closed.
 exec {clients}> >(/opt/skein/harness balance-peer clients --address 127.0.0.1:80 --per-second 1000 >"$work/requests" 2>&1 || exit 1)
 requests=$!
 
