@@ -56,8 +56,8 @@ pub fn calls() -> impl Iterator<Item = (&'static str, v1::Access)> {
     CALLS.iter().filter_map(|(path, access, ..)| Some((*path, v1::Access::try_from(*access).ok()?)))
 }
 
-/// A sender waits when this many bytes of stdin are on their way to a command. The limit is below every window of the
-/// transport, because a cancellation could not get through a full window.
+/// A sender waits when this many bytes of stdin are in flight to a command. The limit is below every flow control
+/// window of the transport, because a cancellation could not get through a full window.
 pub const STDIN_WINDOW: usize = 128 * 1024;
 /// Size of the chunks in which stdin is sent.
 pub const STDIN_PIECE: usize = 32 * 1024;

@@ -9,10 +9,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skein_common::{InstanceId, Timestamp, backoff::Backoff, random::SplitMix64, service::RestartPolicy};
 
-/// The wait before the second restart; it doubles from then on (Kubernetes begins at 10 s, with the first).
+/// The delay before the second restart, which doubles from then on (Kubernetes starts at 10 s, with the first restart).
 const RESTART_FIRST: Duration = Duration::from_secs(1);
 const RESTART_LONGEST: Duration = Duration::from_secs(5 * 60);
-/// If a container ran this long, its failure has a new cause, and the backoff starts again (Kubernetes' figure).
+/// If a container ran this long, its failure is assumed to have a new cause and the backoff resets (as in Kubernetes).
 const RESTART_FORGIVEN_AFTER: Duration = Duration::from_secs(10 * 60);
 /// For pulls: a registry that works again is noticed within a minute.
 pub const PULL: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(60) };
@@ -21,8 +21,8 @@ pub const REFUSED: Backoff = Backoff { initial: Duration::from_secs(1), max: Dur
 /// For steps to which the engine did not respond.
 pub const ENGINE: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
 
-/// The wait before the next attempt after `streak` restarts without a long run between them. A delay that does not
-/// double is used exactly, without jitter.
+/// The delay before the next attempt after `streak` restarts without a long run between them. A constant delay is used
+/// without jitter.
 #[must_use]
 pub fn before_restart(policy: &RestartPolicy, streak: u32, of: InstanceId, attempt: u32) -> Duration {
     // A policy that sets a delay applies it to the first restart, too.
@@ -36,7 +36,7 @@ pub fn before_restart(policy: &RestartPolicy, streak: u32, of: InstanceId, attem
     whole - whole / 4 * u32::from(part) / 255
 }
 
-/// The upper bound of the policy's waits.
+/// The policy's maximum delay.
 #[must_use]
 pub fn longest_restart(policy: &RestartPolicy) -> Duration {
     policy.max_delay.or(policy.delay).unwrap_or(RESTART_LONGEST)
@@ -48,7 +48,7 @@ pub fn forgiven_after(policy: &RestartPolicy) -> Duration {
     policy.reset_after.unwrap_or(RESTART_FORGIVEN_AFTER)
 }
 
-/// The number of failures in a row, and the time of the next retry.
+/// The number of consecutive failures, and the time of the next retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Retry {
     pub failures: u32,

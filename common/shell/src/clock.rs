@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use skein_common::Timestamp;
 use tokio::time::Instant;
 
-/// A wall clock that differs from the expected time by more than this was set, and did not just drift.
+/// A wall clock that deviates from the expected time by more than this has been stepped; it has not just drifted.
 pub const SET: Duration = Duration::from_secs(5);
 
 /// Returns the time of the machine's clock.
@@ -17,7 +17,7 @@ pub fn now() -> Timestamp {
     Timestamp::default() + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// A moment of the wall clock, together with a monotonic clock that measures the time since.
+/// A wall-clock timestamp, paired with a monotonic instant that measures the time elapsed since.
 #[derive(Debug, Clone, Copy)]
 pub struct Beginning {
     pub at: Timestamp,
@@ -35,7 +35,7 @@ impl Beginning {
         self.since.elapsed()
     }
 
-    /// Returns by how much the wall clock was set since then, forward or back; `None` if it was not set.
+    /// Returns how far the wall clock has been stepped since then, in either direction; `None` if it has not.
     #[must_use]
     pub fn clock_set(&self) -> Option<Duration> {
         let (wall, expected) = (now(), self.at + self.elapsed());

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// The cluster follows a clock that was set forward only after this time, so a clock that jumps and returns has no
 /// effect.
 const SET_FOR: Duration = Duration::from_secs(60);
-/// A master that has started gets to know the clocks of the others within this time.
+/// A master learns the other masters' clocks within this time after startup.
 const JUST_STARTED: Duration = Duration::from_secs(60);
 
 /// The cluster's time, as computed by one master.
@@ -30,15 +30,15 @@ pub struct ClusterClock(Mutex<Reading>);
 
 #[derive(Debug, Default)]
 struct Reading {
-    /// Set while the cluster's time is ahead of the wall clocks: a cluster time, and the moment at which it was valid.
+    /// Set while cluster time is ahead of the wall clocks: a cluster time, and the instant at which it was valid.
     ahead: Option<(Timestamp, Instant)>,
     /// The last accepted wall-clock time, and when it was accepted.
     believed: Option<(Timestamp, Instant)>,
     /// When the wall clocks were first seen ahead of the accepted time.
     set_at: Option<Instant>,
-    /// When this master first asked for the time.
+    /// When this master first read the cluster time.
     began: Option<Instant>,
-    /// The most clocks of other masters that were known at a time.
+    /// The largest number of peer clocks that were known at the same time.
     others: usize,
 }
 
@@ -64,7 +64,7 @@ impl Reading {
         }
         self.others = self.others.max(others.len());
         let Some((time, since)) = self.believed else {
-            // If the two median clocks differ, take the time between them that is nearest to the newest command's.
+            // If the two median clocks differ, clamp the latest command's time to the range between them.
             let time = applied.clamp(earlier, later);
             self.believed = Some((time, instant));
             return time;
@@ -130,7 +130,7 @@ mod tests {
             let wall = start + after(seconds);
             clock.at(start + after(applied), wall, &[], began + after(seconds))
         };
-        // Seconds since the start: time of the newest command, wall clock, expected cluster time.
+        // Seconds since the start: time of the latest command, wall clock, expected cluster time.
         for (applied, wall, expected) in [
             (0, 1, 1),
             (3_600, 10, 3_600),

@@ -20,7 +20,7 @@ pub enum Outcome {
     Success,
     /// No connection, no response in time, a broken connection, or status 502, 503 or 504.
     Failure,
-    /// The endpoint is not to blame.
+    /// The endpoint did not cause the failure.
     Unknown,
 }
 
@@ -39,7 +39,7 @@ pub enum Ending {
     Late,
     /// The connection closed before the response arrived.
     Broken,
-    /// The client disconnected, or this node is to blame.
+    /// The client disconnected, or this node caused the failure.
     Abandoned,
 }
 

@@ -27,7 +27,7 @@ impl EndpointSet {
         if reaction == Reaction::None {
             return false;
         }
-        // One at a time: otherwise two threads could each take out the last endpoint that may be out.
+        // Serialized, or two concurrent ejections could together exceed the limit.
         let _turn = self.credit();
         if load.failures.is_ejected(now) || !self.can_spare(load, now) {
             return false;
@@ -42,8 +42,8 @@ impl EndpointSet {
         is_ejected
     }
 
-    /// Records the result of a health check. `rows`: how many failures in a row take an endpoint out, and how many
-    /// successes bring it back. Returns the endpoint if this result has taken it out or brought it back.
+    /// Records the result of a health check. `rows`: how many consecutive failures eject an endpoint, and how many
+    /// successes readmit it. Returns the endpoint if this result ejected or readmitted it.
     pub fn checked(&self, index: usize, is_well: bool, rows: (u32, u32), now: Duration) -> Option<Endpoint> {
         let member = self.members.get(index)?;
         let failures = &member.load.failures;
@@ -58,24 +58,24 @@ impl EndpointSet {
         Some(member.endpoint)
     }
 
-    /// Whether at most half of the endpoints are out if this one is taken out, too.
+    /// Whether this endpoint can be ejected without exceeding half of all endpoints.
     fn can_spare(&self, load: &Arc<Load>, now: Duration) -> bool {
         let others = self.members.iter().filter(|member| !Arc::ptr_eq(&member.load, load));
         (others.filter(|member| member.load.is_out(now)).count() + 1) * 2 <= self.members.len()
     }
 
-    /// The service has no health checks any more: endpoints that failed them get requests again.
+    /// Readmits endpoints that failed health checks, after checks have been disabled for the service.
     pub fn end_checks(&self) {
         self.members.iter().for_each(|member| member.load.failures.set_fails_checks(false));
     }
 
-    /// How many endpoints are out.
+    /// The number of endpoints that are out of rotation.
     #[must_use]
     pub fn out(&self, now: Duration) -> usize {
         self.members.iter().filter(|member| member.load.is_out(now)).count()
     }
 
-    /// When endpoints have left, those that are out may be more than half of the rest: the surplus gets requests again.
+    /// After endpoints are removed, more than half of the rest may be ejected. This readmits the excess.
     pub(super) fn readmit_beyond_half(&self, now: Duration) {
         let out: Vec<&Member> = self.members.iter().filter(|member| member.load.is_out(now)).collect();
         for member in out.iter().skip(self.members.len() / 2) {

@@ -12,8 +12,8 @@ use skein_common::{
 
 use super::counters::Ending;
 
-/// How long an endpoint gets no requests after it broke a connection or accepted none. nginx waits ten seconds after the
-/// first failure (`max_fails=1`). A process that was killed is thus hardly tried before the leader removes it.
+/// The cooldown of an endpoint that broke or did not accept a connection. nginx waits ten seconds after the first
+/// failure (`max_fails=1`). A killed process is therefore rarely tried before the leader removes it.
 const REST: Duration = Duration::from_secs(1);
 /// An endpoint's earlier ejections are forgotten after it has been in use for this many times the length of the last one.
 const FORGIVEN_AFTER: u64 = 10;
@@ -24,17 +24,17 @@ pub(super) struct Failures {
     /// The cause of the last failure, as [`cause_code`].
     last_cause: AtomicU8,
     in_row: AtomicU32,
-    /// Health checks in a row whose result differs from `fails_checks`.
+    /// Consecutive health checks whose result differs from `fails_checks`.
     checks_in_row: AtomicU32,
     fails_checks: AtomicBool,
     ejections: AtomicU32,
     /// In milliseconds since the balancer started; zero = it was never ejected.
     ejected_until_ms: AtomicU64,
-    /// End of the rest; zero = it has answered since, or never rested.
+    /// End of the cooldown; zero = the endpoint has responded since, or never had one.
     rests_until_ms: AtomicU64,
 }
 
-/// What should follow from the end of a request, if enough other endpoints are in use.
+/// The action to take after a request, provided that enough other endpoints remain in rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reaction {
     None,
@@ -102,8 +102,8 @@ impl Failures {
         self.ejected_until_ms.store(now_ms.saturating_add(millis(rule.time.saturating_mul(count))), Relaxed);
     }
 
-    /// Counts the result of a health check. Returns whether `fall` failures or `rise` successes in a row now call for a
-    /// change.
+    /// Counts the result of a health check. Returns whether `fall` consecutive failures or `rise` consecutive successes
+    /// have been reached, so that the state should change.
     pub(super) fn check(&self, is_well: bool, (fall, rise): (u32, u32)) -> bool {
         let fails = self.fails_checks.load(Relaxed);
         if is_well != fails {
@@ -119,7 +119,7 @@ impl Failures {
         self.fails_checks.store(fails, Relaxed);
     }
 
-    /// The endpoint may get requests again at once.
+    /// Returns the endpoint to rotation immediately.
     pub(super) fn readmit(&self) {
         self.set_fails_checks(false);
         self.ejected_until_ms.store(0, Relaxed);

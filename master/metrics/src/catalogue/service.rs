@@ -36,8 +36,8 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
     }
 }
 
-/// The replica whose last good backup is the oldest decides. One without any is overdue as if the last one had been made
-/// when its first backup failed, or when the service was changed.
+/// Reports the replica whose last successful backup is oldest. For a replica without one, the deadline counts from its
+/// first failed backup, or else from the service's last update.
 fn write_backups(samples: &mut Samples, state: &ClusterState, service: &Service, labels: &Labels) {
     let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
         return;

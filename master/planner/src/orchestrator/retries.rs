@@ -12,7 +12,7 @@ use skein_master_state::ClusterState;
 
 use crate::scheduler::BACKOFF_TRUST;
 
-/// Wait after the first failure in a slot; doubles with each further failure in a row.
+/// Backoff after the first failure in a slot. It doubles with each consecutive failure.
 pub const BACKOFF_START: Duration = Duration::from_secs(10);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
@@ -46,7 +46,7 @@ pub(super) fn retry(failed: &Instance, now: Timestamp) -> Retry {
     Retry { not_before, failures, explanation, moves_to: None }
 }
 
-/// Whether the agent has used up the restarts that the service allows. The service then stays as it is until it is
+/// Whether the agent has exhausted the restarts that the service allows. The service then stays as it is until it is
 /// updated, as in Swarm.
 pub(super) fn is_given_up(state: &ClusterState, instance: &Instance) -> bool {
     let Some(restart) = state.spec_of(instance).map(|spec| spec.restart) else { return false };

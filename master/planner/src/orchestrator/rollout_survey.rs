@@ -22,12 +22,12 @@ pub(super) struct Survey {
     /// Slots whose instance runs the current spec, Ready or not.
     pub(super) updated: usize,
     pub(super) total: usize,
-    /// Slots without an instance that no plan can give one now. They count in `unavailable` only.
+    /// Empty slots that no plan can currently fill. They count only in `unavailable`.
     pub(super) stranded: usize,
     /// Slots that cannot be changed now. They count in none of the other fields.
     pub(super) away: usize,
     /// Number of slots in `away` that are Ready nevertheless.
     pub(super) serving_away: u32,
-    /// Slots whose successor has been started beside the holder.
+    /// Slots whose successor has been started alongside the holder.
     pub(super) moving: usize,
 }
