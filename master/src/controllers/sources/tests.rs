@@ -96,7 +96,7 @@ async fn a_query_is_asked_as_prometheus_wants_it() {
 async fn one_that_hangs_holds_up_no_other() {
     let (silent, _lines) = serve(None).await;
     let (well, _more) = serve(Some("7")).await;
-    let key = |name: &str| (ServiceId::from_random(1), name.to_owned());
+    let key = |name: &str| (skein_common::ServiceId::from_random(1), name.to_owned());
     let source =
         |address: &str| MetricSource::Json { url: format!("http://{address}/"), pointer: String::new() };
     let questions = vec![
